@@ -15,8 +15,8 @@ import pymysql
 from support.servers.raw import COM_BINLOG_DUMP_GTID, file_command, gtid_command
 
 from kingbus_node.binlog.constants import MAX_PACKET
+from kingbus_node.dbserver.client.requests import semi_sync_ack
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
-from kingbus_node.source.requests import semi_sync_ack
 
 UNPRIVILEGED = "nobody"
 """A user without any privilege, with the replicas' password."""

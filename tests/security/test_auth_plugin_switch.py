@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.connection import SourceConnection
-from kingbus_node.source.errors import SourceError
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.auth import FULL_AUTH, auth_switch, more_data
 from kingbus_node.wire.capabilities import Capability
@@ -57,7 +57,7 @@ def test_login_fails_without_disclosing_password(script, error, tmp_path):
     (tmp_path / "password").write_text(SECRET)
     with ScriptedServer(script) as server:
         settings = SourceSettings(endpoints=(server.endpoint,), user="repl", password_file=tmp_path / "password")
-        with pytest.raises(SourceError, match=error):
-            SourceConnection.open(server.endpoint, settings, Wakeup())
+        with pytest.raises(ServerError, match=error):
+            ServerConnection.open(server.endpoint, settings, Wakeup())
     assert len(server.received) > 1
     assert not server.has_password(SECRET)

@@ -20,9 +20,9 @@ from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.connection import SourceConnection
-from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 from security.fault_proxy import Fault, FaultProxy
@@ -108,5 +108,5 @@ def test_trickled_greeting_times_out() -> None:
         thread = threading.Thread(target=trickle)
         thread.start()
         with pytest.raises(Disconnected, match="timed out"):
-            SourceConnection.open(Address("127.0.0.1", listener.getsockname()[1]), settings, Wakeup(), timeout=0.5)
+            ServerConnection.open(Address("127.0.0.1", listener.getsockname()[1]), settings, Wakeup(), timeout=0.5)
         thread.join()

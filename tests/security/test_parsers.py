@@ -30,11 +30,12 @@ from hypothesis import strategies as st
 
 from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.queries import Row
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.users import UsersError, load_users
 from kingbus_node.source.checks import ReplicaIdentity, check_and_register
-from kingbus_node.source.connection import QueryError, Row, SourceConnection
-from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
 from kingbus_node.wire.errors import MalformedError
 
@@ -75,8 +76,8 @@ class ScriptedConnection:
 @given(greeting=st.sampled_from(["9.7.4", "10.11.18-MariaDB", "mariadb", ""]), answers=st.lists(ROWS, max_size=25))
 def test_fuzz_source_query_results(greeting: str, answers: list[Sequence[Row]]) -> None:
     values = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl"})
-    connection = cast("SourceConnection", ScriptedConnection(greeting, answers))
-    with contextlib.suppress(SourceError):
+    connection = cast("ServerConnection", ScriptedConnection(greeting, answers))
+    with contextlib.suppress(ServerError):
         check_and_register(connection, values, ReplicaIdentity(100, "77777777-e697-11f1-8268-02fc00000001"), 2.0, None)
 
 

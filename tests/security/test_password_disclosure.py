@@ -14,10 +14,10 @@ from support.clusters.certificates import Authority
 from support.servers.fixtures import Pool
 
 from kingbus_node.config.schema import SourceSettings, TlsMode
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.connection import SourceConnection
-from kingbus_node.source.errors import Refused
 from kingbus_node.util.wakeup import Wakeup
 from security.rogue_source import AuthFlow, RogueSource
 
@@ -37,7 +37,7 @@ def refusal(rogue: RogueSource, directory: Path, mode: str, **settings: object) 
         }
     )
     with pytest.raises(Refused) as refused:
-        SourceConnection.open(rogue.endpoint, values, Wakeup())
+        ServerConnection.open(rogue.endpoint, values, Wakeup())
     return str(refused.value)
 
 

@@ -18,10 +18,10 @@ from kingbus_node.backup.history import check_binlog
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_source import DumpSource, inexact_column_warnings, inspect_dump_source, read_gtids
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.provision.tool_output import ToolOutput
 from kingbus_node.serve.filtered_replicas import find_filtered
@@ -48,12 +48,12 @@ def create_backup(
     warn: Callable[[str], None],
 ) -> Backup:
     """Store a dump of a server, or else the output of the shell command `command`. `progress` gets the bytes read so
-    far. Raises ProvisionError, SourceError, StoreError or OSError, and then leaves no backup.
+    far. Raises OperationError, ServerError, StoreError or OSError, and then leaves no backup.
     """
     end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
     by_position = end.metadata.by_position
     if by_position and command is not None:
-        raise ProvisionError(
+        raise OperationError(
             "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs. Leave "
             "out --command, to take a dump"
         )
@@ -78,7 +78,7 @@ def create_backup(
             parts = store.write_parts(backup_id, _counted(tool.chunks, progress))
             after = tool.after()
         if not parts.bytes:
-            raise ProvisionError("the command wrote nothing: it must write the backup to its standard output")
+            raise OperationError("the command wrote nothing: it must write the backup to its standard output")
         backup = Backup(
             id=backup_id,
             kind=BackupKind.DUMP if command is None else BackupKind.COMMAND,
@@ -106,33 +106,33 @@ def create_backup(
 def check_history(
     address: Address, server: DumpSource, gtids: ExecutedSet, written: ExecutedSet, end: LogState
 ) -> None:
-    """Raise ProvisionError if the archive, which ends at `end`, will never reach a server's GTIDs, or knows it as a
+    """Raise OperationError if the archive, which ends at `end`, will never reach a server's GTIDs, or knows it as a
     filtered replica. `written` has the server's own transactions. A server that is only ahead passes: it may have been
     promoted a moment ago.
     """
     if server.flavor is not end.flavor:
-        raise ProvisionError(f"{address} runs {server.flavor}, but the archive has {end.flavor or 'no'} binlogs")
+        raise OperationError(f"{address} runs {server.flavor}, but the archive has {end.flavor or 'no'} binlogs")
     kind = "uuid" if isinstance(gtids, GtidSet) else "server_id"
     if filtered := find_filtered(end.metadata, f"{kind}:{server.identity}"):
-        raise ProvisionError(f"{address} {filtered.describe('Use another server')}", Reason.FILTERED)
+        raise OperationError(f"{address} {filtered.describe('Use another server')}", Reason.FILTERED)
     source = end.metadata.source
     source_identity = source.server_uuid if isinstance(gtids, GtidSet) else str(source.server_id)
     beyond = gtids_beyond(end, gtids)
     errant = _written_by(gtids_beyond(end, written), server.identity) if server.identity != source_identity else None
     if errant and server.is_replica:
-        raise ProvisionError(
+        raise OperationError(
             f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
             "may differ from the source. Use another server, or see docs/archive.md#dumps"
         )
     if has_diverged(gtids, end) and beyond != _written_by(beyond, source_identity):
-        raise ProvisionError(
+        raise OperationError(
             f"{address} has {beyond}, which the archive went on without: it is not the source of this archive or one "
             "of its replicas. Check --from and archive.url"
         )
     if not gtids and end.executed:
-        raise ProvisionError(f"{address} has no GTIDs, so it has none of this archive's transactions. Check --from")
+        raise OperationError(f"{address} has no GTIDs, so it has none of this archive's transactions. Check --from")
     if end.metadata.may_lack_anonymous(gtids):
-        raise ProvisionError(
+        raise OperationError(
             f"{address} has no GTID that follows the source's transactions without one, so it may lack them. Use the "
             "source, or wait until this server has caught up"
         )
@@ -160,7 +160,7 @@ def _command(command: str, login: Login, address: Address, server: DumpSource) -
             return read_gtids(connection, server.flavor)
 
     if (bash := shutil.which("bash")) is None:
-        raise ProvisionError("--command needs bash in PATH, to notice a failure in any stage of a pipeline")
+        raise OperationError("--command needs bash in PATH, to notice a failure in any stage of a pipeline")
     before = gtids()
     process = subprocess.Popen(
         [bash, "-e", "-o", "pipefail", "-c", command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, process_group=0

@@ -50,14 +50,14 @@ def _reporting_errors() -> Iterator[None]:
     """Turn the expected errors into messages, and make SIGTERM clean up as Ctrl-C does."""
     with needs_node_extra():
         from kingbus_node.config.loader import ConfigError
-        from kingbus_node.provision.errors import ProvisionError
-        from kingbus_node.source.errors import SourceError
+        from kingbus_node.dbserver.dba.errors import OperationError
+        from kingbus_node.dbserver.errors import ServerError
         from kingbus_node.store.errors import StoreError
 
         before = signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
             yield
-        except (ConfigError, ProvisionError, SourceError, StoreError, OSError) as error:
+        except (ConfigError, OperationError, ServerError, StoreError, OSError) as error:
             raise click.ClickException(str(error)) from error
         finally:
             signal.signal(signal.SIGTERM, before)
@@ -97,7 +97,7 @@ def create(
     """
     with _reporting_errors():
         from kingbus_node.backup.create import create_backup
-        from kingbus_node.provision.login import Login
+        from kingbus_node.dbserver.dba.login import Login
 
         login, catalog = Login.read(defaults_file), _open_archive(path, archive)
         title, warnings = f"Backing up {address}", list[str]()

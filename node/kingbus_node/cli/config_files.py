@@ -16,12 +16,12 @@ from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.config.schema import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
+from kingbus_node.dbserver.client.auth_plugins import pinned_keys
+from kingbus_node.dbserver.client.connection import read_password, read_user
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.serve import users
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.sql.privileges import ALL
-from kingbus_node.source.connection import read_password, read_user
-from kingbus_node.source.errors import Refused
-from kingbus_node.source.login import pinned_keys
 from kingbus_node.util import pem
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.text_files import password_hint

@@ -168,7 +168,7 @@ def _server_routes(kubectl: Sequence[str]) -> Iterator[None]:
     """Let a command with the DBA's account reach the servers by the names that pods use."""
     try:
         with needs_node_extra():
-            from kingbus_node.provision.login import ROUTE
+            from kingbus_node.dbserver.dba.login import ROUTE
     except click.ClickException as error:
         _fail(error.message)
     with contextlib.closing(ServerRoutes(kubectl)) as routes:

@@ -24,7 +24,7 @@ defaults_file_option = click.option(
     type=FILE,
     help="A MySQL option file with the user, password and TLS options in [client]. By default, ~/.my.cnf.",
 )
-"""Passes the file, or None, to the command as ``defaults_file``, which `provision.login.Login.read` takes."""
+"""Passes the file, or None, to the command as ``defaults_file``, which `dbserver.dba.login.Login.read` takes."""
 
 
 class ServerAddress(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click

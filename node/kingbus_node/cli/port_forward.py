@@ -40,7 +40,7 @@ class ServerRoutes:
 
         Each gets its own port-forward, because kubectl exits when a connection is reset or the server restarts.
         """
-        from kingbus_node.source.errors import Disconnected
+        from kingbus_node.dbserver.errors import Disconnected
 
         if not (target := self._target(server.host)):
             return server

@@ -92,8 +92,8 @@ def prepare_source(
     """
     with needs_node_extra():
         from kingbus_node.cli.provision import provisioning
+        from kingbus_node.dbserver.dba.login import Login
         from kingbus_node.prepare.steps import Request, prepare
-        from kingbus_node.provision.login import Login
     request = Request(server, candidates, directory, mode, user, admin_user, kubernetes, gtids)
     with provisioning(server, dry_run=dry_run) as observer:
         result = prepare(request, Login.read(defaults_file), observer)

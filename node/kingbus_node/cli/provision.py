@@ -13,11 +13,11 @@ from pymysql.constants import ER
 
 from kingbus_node.cli import output
 from kingbus_node.config.loader import ConfigError
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
-from kingbus_node.provision.observer import Observer
-from kingbus_node.provision.session import Session
-from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address
@@ -59,7 +59,7 @@ class Progress(Observer):
 
     def check_interrupt(self, seconds: float = 0.0) -> None:
         if self._signal.wait(seconds):
-            raise ProvisionError(f"interrupted. {self._again}", Reason.INTERRUPTED)
+            raise OperationError(f"interrupted. {self._again}", Reason.INTERRUPTED)
 
     def progress(self, what: str, done: int, total: int, unit: str = "") -> None:
         self.check_interrupt()
@@ -83,19 +83,19 @@ class Progress(Observer):
             click.echo("\r\x1b[K", nl=False, err=True)
 
 
-def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str) -> Session:
+def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str) -> DbaSession:
     """Use the first login that a server accepts, which may have its own accounts or already the source's. `option`
     names the file with the source's login.
     """
     refusals = []
     for login in logins:
         try:
-            return Session(login, server, observer)
+            return DbaSession(login, server, observer)
         except Refused as error:
             if error.code not in _UNKNOWN_LOGIN:
                 raise
             refusals.append(error)
-    raise ProvisionError(
+    raise OperationError(
         f"{refusals[0]}. If an earlier run has already loaded a copy there, the server has the source's accounts: give "
         f"{option} the login of one of its administrators",
         Reason.PRIVILEGES,
@@ -113,16 +113,16 @@ def provisioning(server: object, *, dry_run: bool, again: str = AGAIN) -> Iterat
             observer = Progress(stop_signal, dry_run=dry_run, again=again)
             try:
                 yield observer
-            except ProvisionError as error:
+            except OperationError as error:
                 if error.reason is not Reason.INTERRUPTED:
                     observer.check_interrupt()  # Ctrl-C also ends child processes, which then seem to have failed
                 raise
             finally:
                 observer.clear()
-    except SourceError as error:
+    except ServerError as error:
         advice = f". {again}" if isinstance(error, Disconnected) else ""
         raise click.ClickException(output.printable(f"{server}: {error}{advice}")) from error
-    except (ProvisionError, ConfigError, StoreError, OSError) as error:
+    except (OperationError, ConfigError, StoreError, OSError) as error:
         raise click.ClickException(output.printable(str(error), lines=True)) from error
     if dry_run:
         click.echo("-- This was a dry run: nothing was changed.")

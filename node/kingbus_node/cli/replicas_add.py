@@ -20,13 +20,13 @@ from kingbus_node.cli.output import field, items
 from kingbus_node.cli.provision import log_in, provisioning
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
 from kingbus_node.provision.replica import NewReplica
 from kingbus_node.provision.replica_plan import Method, Origin
-from kingbus_node.provision.session import Session, first_login
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.store.state import LogState
 from kingbus_node.util import text_files
@@ -65,7 +65,7 @@ def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAcc
 
 
 def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterView:
-    """Ask a node about its cluster. `nodes` replace the nodes' own addresses. Raises ProvisionError."""
+    """Ask a node about its cluster. `nodes` replace the nodes' own addresses. Raises OperationError."""
 
     def read_state() -> LogState:
         return LogState.from_json(json.loads(str(field(client.get("/v1/serving"), "log"))))
@@ -75,10 +75,10 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
 
     status = client.get("/v1/status")
     if client.stale:
-        raise ProvisionError(f"{client.stale}. Try again, or name another node with --admin")
+        raise OperationError(f"{client.stale}. Try again, or name another node with --admin")
     serving, state = client.get("/v1/serving"), read_state()
     if state.executed is None:
-        raise ProvisionError("the cluster has no binlogs yet: see `kingbus status`")
+        raise OperationError("the cluster has no binlogs yet: see `kingbus status`")
     return ClusterView(
         nodes=nodes or [Address.parse(str(node)) for node in items(field(serving, "nodes"))],
         source=Address.parse(str(field(status, "source", "endpoint")), MYSQL_PORT),
@@ -108,7 +108,7 @@ def _read_created(client: AdminClient, position: FilePosition) -> int | None:
     return EventHeader.parse(header).timestamp if len(header) == HEADER_LENGTH else None
 
 
-def read_origin(client: AdminClient, session: Session, cluster: ClusterView, options: FillOptions) -> Origin:
+def read_origin(client: AdminClient, session: DbaSession, cluster: ClusterView, options: FillOptions) -> Origin:
     file = options.source_defaults_file
     return Origin(
         login=session.login if file is None else Login.read(file),
@@ -126,9 +126,9 @@ def _open_archive(client: AdminClient, cluster: ClusterView, options: FillOption
     url = field(client.get("/v1/archive"), "url")
     instead = f"copy a running server, as with --from {cluster.source}"
     if url is None:
-        raise ProvisionError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
+        raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
     if not str(url).startswith("file://"):  # only the configuration has a store's endpoint and credentials
-        raise ProvisionError(
+        raise OperationError(
             f"to read the backups in {url}, give --config with a node's configuration file. Or {instead}", Reason.BACKUP
         )
     return open_archive(ArchiveSettings(url=str(url)), options.archive)

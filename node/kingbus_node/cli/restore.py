@@ -106,14 +106,14 @@ def restore(
         from kingbus_node.cli import restore_into
         from kingbus_node.cli.provision import Progress, log_in
         from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
-        from kingbus_node.provision.errors import ProvisionError
-        from kingbus_node.provision.login import Login
+        from kingbus_node.dbserver.dba.errors import OperationError
+        from kingbus_node.dbserver.dba.login import Login
+        from kingbus_node.dbserver.errors import ServerError
         from kingbus_node.restore.plan import Request
         from kingbus_node.restore.select_archive import open_archive
         from kingbus_node.restore.server import Restore
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
-        from kingbus_node.source.errors import SourceError
         from kingbus_node.store.errors import StoreError
         from kingbus_node.util import logging_setup
         from kingbus_node.util.addresses import MYSQL_PORT, Address
@@ -150,9 +150,9 @@ def restore(
                 restore_into.run(
                     recovery, session, request, observer, config.serve, address, Path(temp), dry_run=dry_run
                 )
-    except SourceError as error:
+    except ServerError as error:
         raise click.ClickException(f"{into}: {error}") from error
-    except (ConfigError, StoreError, UsersError, TlsError, ProvisionError, OSError, ValueError) as error:
+    except (ConfigError, StoreError, UsersError, TlsError, OperationError, OSError, ValueError) as error:
         if isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
             where = listen or f"0.0.0.0:{_PORT}"
             raise click.ClickException(f"cannot listen on {where}: {error.strerror}. Change --listen") from error

@@ -12,13 +12,13 @@ import click
 from kingbus_node.cli import output
 from kingbus_node.cli.provision import Progress
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.provision.errors import ProvisionError
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.restore.into import RestoreInto
 from kingbus_node.restore.plan import Plan, Request
 from kingbus_node.restore.server import NotArchivedError, Restore
 from kingbus_node.restore.target import RestoreTarget
-from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.allocator import free_large_buffers
 
@@ -61,7 +61,7 @@ def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
 
 def run(
     restore: Restore,
-    session: Session,
+    session: DbaSession,
     request: Request,
     observer: Progress,
     serve: ServeSettings,
@@ -84,7 +84,7 @@ def run(
     try:
         notes = into.run(plan, serve, listen, directory)
     except Disconnected as error:
-        raise ProvisionError(f"lost the connection to {session.address}: {error}. {AGAIN}") from error
+        raise OperationError(f"lost the connection to {session.address}: {error}. {AGAIN}") from error
     finally:
         observer.clear()
     for note in notes:

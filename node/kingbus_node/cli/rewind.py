@@ -19,17 +19,17 @@ from kingbus_node.cli.fill_options import FillOptions
 from kingbus_node.cli.output import Format, field
 from kingbus_node.cli.provision import log_in, provisioning
 from kingbus_node.cli.replicas_add import read_cluster, read_origin
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.errors import ProvisionError
-from kingbus_node.provision.login import Login
-from kingbus_node.provision.observer import Observer
 from kingbus_node.provision.replica import NewReplica
-from kingbus_node.provision.session import Session
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.rejoin import Rejoin, Result
-from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
@@ -123,7 +123,7 @@ def _with_advice(refusal: CannotRewindError, server: Address, cluster: ClusterVi
     return CannotRewindError(f"cannot rewind {server}: {refusal}. {advice}", refusal.obstacle)
 
 
-def _rebuild(client: AdminClient, session: Session, cluster: ClusterView, rejoin: Rejoin, request: Request) -> None:
+def _rebuild(client: AdminClient, session: DbaSession, cluster: ClusterView, rejoin: Rejoin, request: Request) -> None:
     def confirm() -> None:
         question = f"Delete all databases and accounts on {request.server}?"
         try:
@@ -132,7 +132,7 @@ def _rebuild(client: AdminClient, session: Session, cluster: ClusterView, rejoin
         except (click.Abort, KeyboardInterrupt):
             is_confirmed = False
         if not is_confirmed:
-            raise ProvisionError(f"{request.server} was not rebuilt. To rebuild it without a question, add --yes")
+            raise OperationError(f"{request.server} was not rebuilt. To rebuild it without a question, add --yes")
         session.tick()
 
     def fill(before_changes: Callable[[], None]) -> ExecutedSet | None:

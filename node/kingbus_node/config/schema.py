@@ -192,7 +192,7 @@ class SourceSettings(_Section):
 
     ``user_file``: a file with the user name; overrides ``user``.
     ``password_file``: if not set, the password is empty.
-    ``public_key_file``: the source's RSA key (see `source.login`); overrides ``get_public_key``, as in MySQL.
+    ``public_key_file``: the source's RSA key for the password; overrides ``get_public_key``, as in MySQL.
     ``acknowledge``: with ``auto``, semi-sync is left to the source's other replicas if there are enough of them.
     """
 

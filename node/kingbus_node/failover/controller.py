@@ -29,6 +29,8 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.errors import DeadlineMissedError, ServerError
+from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.history import settle_failover
@@ -46,7 +48,6 @@ from kingbus_node.failover.protection import (
 )
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import RejoinCheck, check_rejoin, refuse_source, rejoin_server
-from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
     Primary,
     PromotionResult,
@@ -56,7 +57,6 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutcomeUnknownError
-from kingbus_node.source.errors import DeadlineMissedError, SourceError
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import Changes, Metadata, Promotion
 from kingbus_node.store.readable import ReadableLog
@@ -183,7 +183,7 @@ class FailoverController:
         try:
             with self._topology.connect(source) as server:
                 return server.poll().access_mode is AccessMode.READ_WRITE and self._ingest.status().error is None
-        except SourceError:
+        except ServerError:
             return False
 
     def dry_run(self, to: str | None) -> PromotionResult:
@@ -194,7 +194,7 @@ class FailoverController:
         steps = planned_steps(self._topology, target, former, seen.reader.lag_seconds)
         notes = [seen.possible_loss()]
         if seen.status(former) is not None:
-            with contextlib.suppress(SourceError), self._topology.connect(former) as server:
+            with contextlib.suppress(ServerError), self._topology.connect(former) as server:
                 notes.append((sessions := server.long_writes()) and blocked_message(former, sessions))
         return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, notes)))
 
@@ -311,7 +311,7 @@ class FailoverController:
     def _fail_over_if_down(self, leader_term: LeaderTerm) -> None:
         try:
             self._reconciler.fail_over_if_down(leader_term)
-        except (SourceError, CommandRejected) as error:
+        except (ServerError, CommandRejected) as error:
             self._failover_refusal = str(error)
             raise
         self._failover_refusal = None
@@ -351,7 +351,7 @@ class FailoverController:
             task(leader_term)
         except ConsensusError as error:
             logger.debug("skipped reconciling the managed servers: %s", error)
-        except (SourceError, CommandRejected) as error:
+        except (ServerError, CommandRejected) as error:
             return str(error)
         except Exception:
             logger.exception("unexpected error while reconciling the managed servers")

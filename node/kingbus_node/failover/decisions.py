@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.failover.observation import Observation, may_change
 from kingbus_node.failover.protection import Reason, is_repointing, why_starts_unfenced
-from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Writable

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from kingbus_node.failover.server.base import ManagedServer
-from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.statements import Script
-from kingbus_node.failover.server.status import ServerStatus, Upstream
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.executor import RecordingExecutor
+from kingbus_node.dbserver.managed.base import ClusterIdentity, ManagedServer
+from kingbus_node.dbserver.managed.connect import managed_server
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.failover.state import Step
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology
@@ -63,6 +66,20 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
 
 def statements_of(status: ServerStatus, action: Callable[[ManagedServer], object]) -> list[str]:
     """Return the SQL that `action` would send to a server with the flavor and semi-sync plugin of `status`."""
-    script = Script()
-    action(SERVER_CLASSES[status.flavor](script, old_plugin=status.old_plugin))
-    return script.lines
+    statements: list[str] = []
+    recorder = RecordingExecutor(_NotAsked(Dialect(status.flavor, status.version)), statements.extend)
+    action(managed_server(recorder, ClusterIdentity(), old_plugin=status.old_plugin))
+    return statements
+
+
+class _NotAsked(Queries):
+    """A server whose answers are empty. A real one would describe its state before the earlier steps, or be down."""
+
+    def __init__(self, dialect: Dialect) -> None:
+        self.dialect = dialect
+
+    def query(self, sql: str) -> Sequence[Row]:  # noqa: ARG002
+        return ()
+
+    def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:  # noqa: ARG002
+        return ()

@@ -13,12 +13,12 @@ from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.failover.server.base import ManagedServer
-from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.connection_limit import ConnectionLimit
-from kingbus_node.failover.server.status import ServerStatus
-from kingbus_node.source.connection import Interrupter, QueryError
-from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.dbserver.client.connection import Interrupter
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.connect import connect_admin
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 
@@ -124,7 +124,7 @@ class _Poller:
                         with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
                             server.persist_fencing()
                     self._limit.adjust(server, status)
-            except SourceError as error:
+            except ServerError as error:
                 self._fail(str(error), refused=isinstance(error, Refused))
                 if server is not None:
                     server.close()
@@ -151,7 +151,7 @@ class _Poller:
         """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
         if status.commits_waiting and status.executed == (self.last_poll.status or status).executed:
             return None
-        with contextlib.suppress(SourceError), connect_admin(self._endpoint, self._settings, self._uuid) as server:
+        with contextlib.suppress(ServerError), connect_admin(self._endpoint, self._settings, self._uuid) as server:
             return server.binlog_filters()
         return None
 
@@ -168,7 +168,7 @@ def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSet
         return server.check_replication_user(endpoint, settings), _PRIVILEGE_CHECK_INTERVAL
     except Disconnected as error:  # says nothing about the account, so the next poll tries again
         return f"did not complete the last login of the replication account: {error}", 0.0
-    except SourceError as error:  # although the admin account can log in
+    except ServerError as error:  # although the admin account can log in
         return f"refuses the replication account: {error}", _PRIVILEGE_CHECK_INTERVAL
 
 

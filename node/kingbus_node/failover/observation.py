@@ -13,6 +13,8 @@ from dataclasses import dataclass, replace
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import Config
+from kingbus_node.dbserver.managed.status import FILTERED, ServerStatus
+from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.protection import (
     Candidate,
@@ -21,7 +23,6 @@ from kingbus_node.failover.protection import (
     is_this_cluster,
     why_no_failover,
 )
-from kingbus_node.failover.server.status import FILTERED, Receiver, ServerStatus, Upstream
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
 from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.source.metadata import source_identity, unlogged_gtids

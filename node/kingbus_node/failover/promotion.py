@@ -10,19 +10,18 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, StillStopping
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
-from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
-from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import Step, event_metadata
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology, with_known_source, with_protected
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
-from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import Disconnected, SourceError, StillStopping
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
@@ -154,7 +153,7 @@ class PromotionRunner:
             return None
         try:
             return self._topology.connect(source)
-        except SourceError as error:
+        except ServerError as error:
             if not poll.failed and not isinstance(error, Disconnected):
                 raise
             logger.info("promotion: %s is unreachable: %s", source, error)
@@ -299,7 +298,7 @@ class PromotionRunner:
         try:
             with progress.step(Stage.SWITCH, target):
                 self._switcher.switch_paused(leader_term, {"endpoints": [str(target)]})
-        except (CommandRejected, SourceError):
+        except (CommandRejected, ServerError):
             server.disable_semi_sync(self._topology.deadline())
             server.start_replication(self._topology.deadline())
             raise
@@ -326,7 +325,7 @@ class PromotionRunner:
             self._topology.record(leader_term, Metadata.writable.to(Writable(str(target))))
             try:
                 events, errors = server.enable_events(self._topology.metadata.disabled_events)
-            except SourceError as error:
+            except ServerError as error:
                 events, errors = [], [str(error)]
             if events:
                 logger.info("promotion: enabled scheduled events on %s: %s", target, ", ".join(events))
@@ -372,7 +371,7 @@ class PromotionRunner:
             ):
                 if old != self._topology.source():
                     rejoin_server(self._topology, leader_term, old, server)
-        except (SourceError, CommandRejected) as error:
+        except (ServerError, CommandRejected) as error:
             progress.warnings.append(f"`kingbus source rejoin {old}` remains to be done: {error}")
 
 

@@ -14,9 +14,11 @@ from typing import Final, Literal
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, ServerStatus
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.restarts import ignores_persisted_settings
-from kingbus_node.failover.server.status import START_FENCED_ADVICE, AccessMode, ServerStatus, Upstream
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address

@@ -15,6 +15,8 @@ from typing import Final
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.dbserver.errors import Refused, ServerError
+from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.failover.decisions import (
     ReplicaAction,
     SourceAction,
@@ -29,11 +31,9 @@ from kingbus_node.failover.decisions import (
 )
 from kingbus_node.failover.promotion import Progress, PromotionRunner
 from kingbus_node.failover.repoint import Repointer
-from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.state import event_metadata
 from kingbus_node.failover.topology import Topology, with_known_source
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.metadata import Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
@@ -115,7 +115,7 @@ class TopologyReconciler:
                 try:
                     with self._topology.connect(endpoint) as server:
                         self._correct_replica(leader_term, endpoint, server)
-                except SourceError as error:  # continue with the remaining servers
+                except ServerError as error:  # continue with the remaining servers
                     problems.append(f"{endpoint}: {error}")
         seen = self._topology.observe()
         for endpoint in seen.polls:
@@ -222,5 +222,5 @@ class TopologyReconciler:
                 return server.poll().identity == source_identity(self._topology.state)
         except Refused as error:
             return str(error)
-        except SourceError:
+        except ServerError:
             return False

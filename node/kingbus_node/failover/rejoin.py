@@ -8,15 +8,18 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.dbserver.client.connection import read_user
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.dry_run import statements_of
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
 from kingbus_node.failover.repoint import await_connected, repoint
-from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
-from kingbus_node.failover.server.status import AccessMode, Receiver, ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import plaintext_password
-from kingbus_node.source.connection import QueryError, read_user
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected

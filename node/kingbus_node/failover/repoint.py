@@ -12,13 +12,14 @@ import time
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.dbserver.errors import ServerError, StillStopping
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import is_repointing
-from kingbus_node.failover.server.base import ManagedServer
-from kingbus_node.failover.server.status import Receiver, ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import own_upstream
-from kingbus_node.source.errors import SourceError, StillStopping
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -72,9 +73,9 @@ class Repointer:
                 del self._stranded_since[endpoint]
             except StillStopping as error:
                 self._report_stopping(endpoint, str(error))
-            except (SourceError, CommandRejected) as error:
+            except (ServerError, CommandRejected) as error:
                 del self._stranded_since[endpoint]
-                text = f"cannot repoint {endpoint}: {error}" if isinstance(error, SourceError) else str(error)
+                text = f"cannot repoint {endpoint}: {error}" if isinstance(error, ServerError) else str(error)
                 self._topology.repoint_failures[endpoint] = text
                 raise CommandRejected(text) from error
             finally:

@@ -7,7 +7,8 @@ late by the duration of a poll, so they also mark a server that merely stalled.
 
 from __future__ import annotations
 
-from kingbus_node.failover.server.status import AccessMode, ServerStatus
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.store.metadata import Boot, Changes, Metadata
 from kingbus_node.util.addresses import Address
 

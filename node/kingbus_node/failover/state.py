@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kingbus_node.config.schema import Config
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.failover.protection import Candidate, Protection
-from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source import settings
 from kingbus_node.store.metadata import Changes, Metadata
 

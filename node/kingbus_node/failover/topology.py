@@ -12,13 +12,14 @@ from typing import Final
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.connect import connect_admin
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor
 from kingbus_node.failover.nodes import serving_nodes
 from kingbus_node.failover.observation import Observation, may_change
 from kingbus_node.failover.restarts import boot_changes
-from kingbus_node.failover.server.base import ManagedServer
-from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import ServerStatus, Upstream
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.source.settings import first_endpoint, managed_settings
@@ -134,7 +135,7 @@ class Topology:
         self, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer
     ) -> tuple[Observation, ServerStatus]:
         """Poll a server now, over the connection that would change it. Return an observation with that poll, and the
-        poll's result. Raises SourceError or ConsensusError.
+        poll's result. Raises ServerError or ConsensusError.
         """
         started, log_gtids = time.monotonic(), self._log.state.executed
         status = server.poll()

@@ -6,8 +6,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
-from kingbus_node.failover.server.channel import ENDLESS_RETRIES
-from kingbus_node.failover.server.status import Options, Upstream
+from kingbus_node.dbserver.dialect import Options
+from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.store.metadata import Account, Changes, Channel, Metadata
 from kingbus_node.util.addresses import Address
 

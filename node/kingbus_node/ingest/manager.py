@@ -35,6 +35,8 @@ from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import Refused, ServerError
 from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
@@ -49,8 +51,6 @@ from kingbus_node.raft.errors import (
 from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor, Target
-from kingbus_node.source.connection import SourceConnection
-from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.other_replicas import enough_other_replicas
 from kingbus_node.source.reader import SourceReader
@@ -320,12 +320,12 @@ class IngestManager:
         try:
             with (
                 closing(Wakeup()) as wakeup,
-                closing(SourceConnection.open(endpoint, settings, wakeup, None, _QUERY_TIMEOUT)) as connection,
+                closing(ServerConnection.open(endpoint, settings, wakeup, None, _QUERY_TIMEOUT)) as connection,
             ):
                 connection.set_timeout(_QUERY_TIMEOUT)
                 all_marked = self._marks.all_marked(metadata)
                 return enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked)
-        except SourceError as error:
+        except ServerError as error:
             logger.info("source %s: cannot count its other semi-sync replicas: %s", endpoint, error)
             return 0
 

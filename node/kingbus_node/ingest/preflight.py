@@ -13,9 +13,9 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import Disconnected, ServerError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
-from kingbus_node.source.connection import SourceConnection
-from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_gaps import describe_purged, missing_gtids, position_in, purged_position
 from kingbus_node.source.gtid_reuse import find_reused_gtid
@@ -70,7 +70,7 @@ def run_preflight(
 def _query_server(
     endpoint: Address, settings: SourceSettings, replica: ReplicaIdentity, flavor: Flavor | None
 ) -> SourceInfo:
-    with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
+    with contextlib.closing(ServerConnection.open(endpoint, settings, Wakeup())) as connection:
         info = check_and_register(connection, settings, replica, _HEARTBEAT, flavor)
         return with_purged(connection, info, ExtraDumps(endpoint, settings, replica, info.flavor))
 
@@ -80,7 +80,7 @@ def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: Replic
         return ""
     try:
         return find_reused_gtid(log, result.info, ExtraDumps(result.endpoint, settings, replica, Flavor.MYSQL))
-    except (SourceError, BinlogError, StoreError) as error:
+    except (ServerError, BinlogError, StoreError) as error:
         logger.info("cannot check whether %s has reused GTIDs: %s", result.endpoint, error)
         return ""
 

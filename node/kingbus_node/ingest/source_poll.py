@@ -18,12 +18,12 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.ingest.address_watch import AddressWatch, Sighting, Step
 from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
-from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
-from kingbus_node.source.errors import Refused
 from kingbus_node.source.gtid_gaps import missing_gtids
 from kingbus_node.source.history import binlog_end, server_identity
 from kingbus_node.source.metadata import unlogged_gtids
@@ -110,7 +110,7 @@ class SourcePoll:
         self._findings = _Findings()
         self._unchecked = 0  # polls in a row that have not got as far as checking the server
 
-    def start(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
+    def start(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None]) -> None:
         threading.Thread(target=self._run, args=(reader, find_imports), name="source-poll", daemon=True).start()
 
     def poll_now(self) -> None:
@@ -138,7 +138,7 @@ class SourcePoll:
             return replace(status, doubt=doubt, lag_seconds=status.lag_seconds or None)
         return status
 
-    def _run(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
+    def _run(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None]) -> None:
         pause, failing = INTERVAL, False
         while self._sleep(pause):
             pause, dump, current = INTERVAL, reader.tracker.connection, reader.status()
@@ -163,7 +163,7 @@ class SourcePoll:
         reader: SourceReader,
         at_login: SourceInfo,
         current: SourceStatus,
-        find_imports: Callable[[SourceConnection], None],
+        find_imports: Callable[[ServerConnection], None],
     ) -> float:
         """Poll once, and return the seconds until the next time. `at_login` and `current` describe the same dump."""
         state, identity = self._log.state, at_login.identity
@@ -211,7 +211,7 @@ class SourcePoll:
         return INTERVAL
 
     def _look_for_other_replicas(
-        self, reader: SourceReader, connection: SourceConnection, at_login: SourceInfo
+        self, reader: SourceReader, connection: ServerConnection, at_login: SourceInfo
     ) -> None:
         """Record that the source has enough other semi-sync replicas, if it has, and stop acknowledging.
         A dump that began before MariaDB's semi-sync was turned on does not acknowledge, but the next one would.
@@ -234,10 +234,10 @@ class SourcePoll:
         return not self._interrupter.stopped.is_set()
 
     @contextmanager
-    def _connect(self, status: SourceStatus) -> Iterator[SourceConnection]:
+    def _connect(self, status: SourceStatus) -> Iterator[ServerConnection]:
         """Open a brief connection, so as not to block the slot that the source keeps for administrators."""
         try:
-            opened = SourceConnection.open(
+            opened = ServerConnection.open(
                 status.endpoint, self._settings, self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
             )
             with closing(opened) as connection:
@@ -246,7 +246,7 @@ class SourcePoll:
         finally:
             self._interrupter.close()
 
-    def _read_variables(self, connection: SourceConnection, listing: Listing) -> SourceVariables:
+    def _read_variables(self, connection: ServerConnection, listing: Listing) -> SourceVariables:
         if self._detector.has_changed(listing) or self._latest is None:
             self._latest = None  # so that a failed read is repeated
             self._latest = read_variables(connection, listing)
@@ -277,7 +277,7 @@ class SourcePoll:
             self._propose(change, time.monotonic() + _TIMEOUT)
 
 
-def _sighting(connection: SourceConnection, info: SourceInfo, current: SourceStatus, state: LogState) -> Sighting:
+def _sighting(connection: ServerConnection, info: SourceInfo, current: SourceStatus, state: LogState) -> Sighting:
     """Describe the server `info`. `current` and `state` were read before it was asked."""
     is_writable = not info.clusters and connection.query("SELECT @@GLOBAL.read_only")[0][0] in ("0", "OFF")
     log_gtids = state.executed
@@ -293,7 +293,7 @@ def _sighting(connection: SourceConnection, info: SourceInfo, current: SourceSta
     )
 
 
-def _was_reset(connection: SourceConnection, earlier: SourceStatus) -> bool:
+def _was_reset(connection: ServerConnection, earlier: SourceStatus) -> bool:
     """Return whether the source's binlog ends before what it has sent. Its dump only waits then, with heartbeats."""
     try:
         end = binlog_end(connection)

@@ -28,9 +28,9 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.source.checks import clock_offset_of, gtid_position
-from kingbus_node.source.connection import Interrupter, SourceConnection
-from kingbus_node.source.errors import SourceError
 from kingbus_node.source.history import binlog_end, check_identity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
@@ -57,7 +57,7 @@ class SourceProbe:
         self._log = log
         self._lock = threading.Lock()
         self._interrupter = Interrupter()
-        self._connection: SourceConnection | None = None
+        self._connection: ServerConnection | None = None
         self._server: tuple[Address, str | None] | None = None  # the connected server's address and identity
         self._unlogged_lock = threading.Lock()
         self._unlogged: tuple[float, _Unlogged] = -math.inf, None  # when the last query started, and its result
@@ -146,7 +146,7 @@ class SourceProbe:
         executed = self._log.state.executed
         return gtids - executed if isinstance(executed, GtidSet) else gtids
 
-    def _query(self, status: SourceStatus, query: Callable[[SourceConnection], T], seconds: float) -> T | None:
+    def _query(self, status: SourceStatus, query: Callable[[ServerConnection], T], seconds: float) -> T | None:
         """Run `query` on the source. Returns None if the reader is not connected, or on an error or timeout."""
         if status.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None
@@ -156,7 +156,7 @@ class SourceProbe:
             timer.start()
             try:
                 return query(self._ensure_connection(status))
-            except SourceError:
+            except ServerError:
                 if not reused or time.monotonic() >= deadline:
                     raise
                 self._disconnect()  # the source may have closed an idle connection
@@ -170,12 +170,12 @@ class SourceProbe:
             self._lock.release()
             self._disconnect_if_closed()
 
-    def _ensure_connection(self, status: SourceStatus) -> SourceConnection:
-        """Return the connection, opening it if needed. Raises SourceError, also if a different server responds."""
+    def _ensure_connection(self, status: SourceStatus) -> ServerConnection:
+        """Return the connection, opening it if needed. Raises ServerError, also if a different server responds."""
         server = status.endpoint, status.identity
         if self._connection is None or self._server != server:
             self._disconnect()
-            self._connection = SourceConnection.open(
+            self._connection = ServerConnection.open(
                 status.endpoint, self._settings, self._interrupter.wakeup, self._interrupter.track
             )
             check_identity(self._connection, str(status.identity))
@@ -184,17 +184,17 @@ class SourceProbe:
 
     def _disconnect(self) -> None:
         if self._connection is not None:
-            with contextlib.suppress(SourceError):
+            with contextlib.suppress(ServerError):
                 self._connection.close()
             self._connection = None
         self._interrupter.close()
 
 
-def gtid_purged(connection: SourceConnection) -> GtidSet:
+def gtid_purged(connection: ServerConnection) -> GtidSet:
     return GtidSet.parse(connection.query("SELECT @@GLOBAL.gtid_purged")[0][0] or "")
 
 
-def _missing_domains(state: LogState, connection: SourceConnection) -> dict[str, ForgottenDomain]:
+def _missing_domains(state: LogState, connection: ServerConnection) -> dict[str, ForgottenDomain]:
     """Return the forgotten domains, plus the MariaDB domains that the log has and the source now lacks. None is
     removed, except by `source.metadata_changes`: a replica that may omit a domain may also do so after a switch.
     """

@@ -18,6 +18,8 @@ from kingbus_node.cluster.forwarding import outcome_unknown
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, ServerError
+from kingbus_node.dbserver.errors import Refused as SourceRefused
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.preflight import Preflight, check_gtid_reuse, run_preflight
 from kingbus_node.raft.errors import (
@@ -33,8 +35,7 @@ from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, ReplicaIdentity
-from kingbus_node.source.errors import DeadlineMissedError, Disconnected, OwnReplica, SourceError
-from kingbus_node.source.errors import Refused as SourceRefused
+from kingbus_node.source.errors import OwnReplica
 from kingbus_node.source.gtid_gaps import deleted_domains
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.source.resume import refuse_other_server
@@ -277,7 +278,7 @@ def as_rejection() -> Iterator[None]:
         raise CommandRejected(str(error)) from error
     except Disconnected as error:
         raise CommandRejected(f"cannot query the server: {error}", Rejection.REMOTE_FAILED) from error
-    except SourceError as error:
+    except ServerError as error:
         raise CommandRejected(str(error), Rejection.REMOTE_FAILED) from error
     except (ConsensusFailedError, ConsensusClosedError) as error:
         raise outcome_unknown(str(error)) from error

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable
 
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.ingest.source_poll import INTERVAL, Change
 from kingbus_node.ingest.source_probe import SourceProbe, gtid_purged
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.imports import Checkpoint, unlogged_changes
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
@@ -30,8 +30,8 @@ class UnloggedRecorder:
         # Nothing says when an earlier leader last polled, only that it did so while the last event arrived.
         self._unchanged = _checkpoint(log.state, max(0.0, log.state.timestamp - INTERVAL))
 
-    def poll(self, connection: SourceConnection) -> None:
-        """Look for a change on a MySQL source, and record it. Raises SourceError."""
+    def poll(self, connection: ServerConnection) -> None:
+        """Look for a change on a MySQL source, and record it. Raises ServerError."""
         state = self._log.state
         if not isinstance(state.executed, GtidSet):
             return

@@ -16,13 +16,12 @@ from typing import Final
 
 from pymysql.constants import ER
 
-from kingbus_node.failover.server.base import OPTIONAL_GRANT, global_privileges
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.session import Session
-from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import Disconnected, Refused
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
+from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
 from kingbus_node.util.text_files import password_hint
 from kingbus_node.wire.auth import native_hash
 
@@ -62,22 +61,22 @@ def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
 
 
 def account_statements(
-    session: Session, variables: Mapping[str, str], account: Account, *, failover: bool
+    session: DbaSession, variables: Mapping[str, str], account: Account, *, failover: bool
 ) -> list[str]:
-    """Return the statements that create the account or complete its privileges. Raises ProvisionError if it exists
+    """Return the statements that create the account or complete its privileges. Raises OperationError if it exists
     with another password, or if the DBA's account could not run them.
     """
     _refuse_anonymous_account(session, account)
     host = _existing_host(session, account)
     name = f"{quote(account.user)}@{quote(host or '%')}"
-    granted = set() if host is None else global_privileges(session.connection, name)
+    granted = frozenset() if host is None else read_grants(session.connection, name).global_privileges
     missing = [one for one in dict.fromkeys(_privileges(session, account, failover=failover)) if one not in granted]
     if "ALL PRIVILEGES" in granted:
         return []
     statements = []
     if host is None:
         if hint := password_hint(account.password):
-            raise ProvisionError(
+            raise OperationError(
                 f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one",
                 Reason.ACCOUNT,
             )
@@ -94,20 +93,19 @@ def account_statements(
     return statements
 
 
-def _privileges(session: Session, account: Account, *, failover: bool) -> Iterator[str]:
+def _privileges(session: DbaSession, account: Account, *, failover: bool) -> Iterator[str]:
     """Yield the account's global privileges, as SHOW GRANTS names them."""
-    kind = SERVER_CLASSES[session.flavor]
     if account.reads:
         yield "REPLICATION SLAVE"
         yield "BINLOG MONITOR" if session.is_mariadb and session.version >= (10, 5, 2) else "REPLICATION CLIENT"
         if failover:
-            yield kind.fence_privilege
+            yield session.dialect.fence_privilege
     if account.manages:
-        yield from kind.admin_privileges(".".join(map(str, session.version)))
+        yield from session.dialect.admin_privileges
 
 
-def _existing_host(session: Session, account: Account) -> str | None:
-    """Return the host part of the account, or None if it does not exist. Raises ProvisionError for another password."""
+def _existing_host(session: DbaSession, account: Account) -> str | None:
+    """Return the host part of the account, or None if it does not exist. Raises OperationError for another password."""
     hosts = session.connection.query(f"SELECT Host FROM mysql.user WHERE User = {quote(account.user)}")
     if not hosts:
         return None
@@ -124,26 +122,26 @@ def _existing_host(session: Session, account: Account) -> str | None:
                 raise
             hint = password_hint(account.password)
             problem = f"the password in {account.file}{f', which {hint},' if hint else ''} does not work ({error})"
-    raise ProvisionError(
+    raise OperationError(
         f"{session.address} already has an account {account.user}, and {problem}. Put the account's password into that "
         "file, or choose another name with --user or --admin-user",
         Reason.ACCOUNT,
     )
 
 
-def _refuse_anonymous_account(session: Session, account: Account) -> None:
+def _refuse_anonymous_account(session: DbaSession, account: Account) -> None:
     """Refuse an account without a name for this machine, which the server would prefer to one for any host."""
     host = session.value("SELECT USER()").rpartition("@")[2]
     users = session.connection.query(f"SELECT User FROM mysql.user WHERE Host = {quote(host)}")
     if ("",) in users and (account.user,) not in users:
-        raise ProvisionError(
+        raise OperationError(
             f"{session.address} has an anonymous account, which would keep {account.user} from logging in from this "
             f"machine. Run there: SET sql_log_bin = 0; DROP USER ''@{quote(host)}",
             Reason.ACCOUNT,
         )
 
 
-def _identified_by(session: Session, variables: Mapping[str, str], password: bytes) -> str:
+def _identified_by(session: DbaSession, variables: Mapping[str, str], password: bytes) -> str:
     """Return the clause that sets a password. MariaDB often has no TLS, so it gets a hash unless it insists."""
     validates = any(name.startswith(_MARIADB_VALIDATORS) for name in variables)
     if session.is_mariadb and not (validates and variables.get("strict_password_validation") == "ON"):
@@ -152,14 +150,14 @@ def _identified_by(session: Session, variables: Mapping[str, str], password: byt
     return f"IDENTIFIED BY {quote(session.secret(password.decode(errors='surrogateescape')))}"
 
 
-def _check_may_grant(session: Session, privileges: Iterable[str]) -> None:
-    held = global_privileges(session.connection)
+def _check_may_grant(session: DbaSession, privileges: Iterable[str]) -> None:
+    held = read_grants(session.connection).global_privileges
     lacking = [] if "ALL PRIVILEGES" in held else [name for name in ("CREATE USER", *privileges) if name not in held]
     grants = (str(grant) for (grant,) in session.connection.query("SHOW GRANTS"))
     if not any(" ON *.* TO " in grant and " WITH GRANT OPTION" in grant for grant in grants):
         lacking.append("GRANT OPTION")
     if lacking:
-        raise ProvisionError(
+        raise OperationError(
             f"{session.login.user} lacks {', '.join(lacking)} on {session.address}, and so cannot create the accounts. "
             "Use an account with all privileges",
             Reason.PRIVILEGES,

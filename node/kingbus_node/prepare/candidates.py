@@ -9,13 +9,13 @@ from dataclasses import dataclass
 
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.failover.server.base import is_read_only
-from kingbus_node.failover.server.channel import Row, quote
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import SYSTEM_SCHEMAS
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.channels import ChannelStatus
 from kingbus_node.prepare.server import Server
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.roles import is_group_member, resolve
-from kingbus_node.provision.session import SYSTEM_SCHEMAS
-from kingbus_node.util.addresses import Address
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +28,11 @@ class _History:
 
 
 def refuse_unrelated(candidate: Server, source: Server, *, is_listed: bool) -> None:
-    """Raise ProvisionError unless the server is empty, a replica or a copy of the source. `is_listed`: the cluster's
-    configuration has it already, so it may also be a former source, or the current one. Raises SourceError.
+    """Raise OperationError unless the server is empty, a replica or a copy of the source. `is_listed`: the cluster's
+    configuration has it already, so it may also be a former source, or the current one. Raises ServerError.
     """
     if why := _why_unrelated(candidate, source, is_listed=is_listed):
-        raise ProvisionError(
+        raise OperationError(
             f"{candidate.address} is neither empty nor a replica of {source.address}: it {why}. Nothing was changed. "
             "Check the address after --candidate",
             Reason.IN_USE,
@@ -55,33 +55,33 @@ def _why_unrelated(candidate: Server, source: Server, *, is_listed: bool) -> str
     if others:  # it may read from the cluster, or from another replica
         if is_copy and not any(_reads_from_namesake(row, candidate, source) for row in others):
             return ""
-        return f"replicates from {others[0]['Master_Host']}:{others[0]['Master_Port']}"
+        return f"replicates from {others[0].address}"
     if is_empty:
         readers = candidate.readers()
         return f"has replicas of its own ({', '.join(readers)})" if readers and not is_listed else ""
     if not is_copy:
         return "has data, and its GTIDs do not show that it is a copy of the source"
-    if history.has_own and not is_read_only(candidate.variables):
+    if history.has_own and not Access.of(candidate.session.dialect, candidate.variables).is_read_only:
         return "is writable, and has transactions of its own"
     return ""
 
 
-def _reads_from(channel: Row, source: Server) -> bool:
+def _reads_from(channel: ChannelStatus, source: Server) -> bool:
     """Return whether a channel is known to lead to the source, or to a replica of it such as the cluster."""
-    if resolve(Address(channel["Master_Host"], int(channel["Master_Port"]))) & resolve(source.address):
+    if resolve(channel.address) & resolve(source.address):
         return True
     if source.session.is_mariadb:
         return False
     replicas = (row.get("Replica_UUID") or row.get("Slave_UUID") for row in source.registered_replicas())
-    return channel["Master_UUID"] in {source.variables["server_uuid"], *filter(None, replicas)}
+    return channel.source.uuid in {source.variables["server_uuid"], *filter(None, replicas)}
 
 
-def _reads_from_namesake(channel: Row, candidate: Server, source: Server) -> bool:
+def _reads_from_namesake(channel: ChannelStatus, candidate: Server, source: Server) -> bool:
     """Return whether a MariaDB replica is connected to another server with the source's server_id."""
-    if not source.session.is_mariadb or channel["Slave_IO_Running"] != "Yes":
+    if not source.session.is_mariadb or not channel.connected:
         return False
     registered = {row["Server_id"] for row in source.registered_replicas()}
-    has_its_id = channel["Master_Server_Id"] == source.variables["server_id"]
+    has_its_id = str(channel.source.server_id) == source.variables["server_id"]
     return has_its_id and candidate.variables["server_id"] not in registered
 
 

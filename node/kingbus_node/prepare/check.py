@@ -10,11 +10,11 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.failover.server.connect import connect_admin
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.identity import STRIDE
+from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
-from kingbus_node.source.connection import QueryError, SourceConnection
-from kingbus_node.source.connector import STRIDE
-from kingbus_node.source.errors import Refused
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -23,16 +23,16 @@ _HEARTBEAT: Final = 30.0  # required by `check_and_register`, though no dump is 
 
 
 @contextlib.contextmanager
-def log_in(address: Address, settings: SourceSettings) -> Iterator[SourceConnection]:
-    """Yield a connection with the account in `settings`. Raises SourceError."""
+def log_in(address: Address, settings: SourceSettings) -> Iterator[ServerConnection]:
+    """Yield a connection with the account in `settings`. Raises ServerError."""
     with (
         contextlib.closing(Wakeup()) as wakeup,
-        contextlib.closing(SourceConnection.open(address, settings, wakeup)) as connection,
+        contextlib.closing(ServerConnection.open(address, settings, wakeup)) as connection,
     ):
         yield connection
 
 
-def used_server_ids(connection: SourceConnection) -> set[int]:
+def used_server_ids(connection: ServerConnection) -> set[int]:
     """Return the ids of a server and, if the account may list them, of its replicas. A cluster that reads from MariaDB
     adds a multiple of `STRIDE` to its own.
     """
@@ -44,7 +44,7 @@ def used_server_ids(connection: SourceConnection) -> set[int]:
     return ids | {number % STRIDE for number in ids}
 
 
-def public_key(connection: SourceConnection) -> str:
+def public_key(connection: ServerConnection) -> str:
     """Return the key with which the nodes authenticate a server, as PEM; '' for MariaDB and MySQL 5.7."""
     rows = connection.query("SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key'")
     return (rows[0][1] or "") if rows else ""
@@ -58,8 +58,8 @@ def cluster_server_ids(taken: Collection[int]) -> tuple[int, int]:
     return first, second
 
 
-def check_source(connection: SourceConnection, settings: SourceSettings) -> SourceInfo:
-    """Do what a node does before it reads the binlog. Raises SourceError."""
+def check_source(connection: ServerConnection, settings: SourceSettings) -> SourceInfo:
+    """Do what a node does before it reads the binlog. Raises ServerError."""
     info = check_and_register(
         connection, settings, ReplicaIdentity(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None
     )
@@ -73,7 +73,7 @@ def check_source(connection: SourceConnection, settings: SourceSettings) -> Sour
 
 
 def failover_blockers(address: Address, settings: SourceSettings) -> list[str]:
-    """Return why a cluster could not make this server its source. Raises SourceError."""
+    """Return why a cluster could not make this server its source. Raises ServerError."""
     with contextlib.closing(Wakeup()) as wakeup, connect_admin(address, settings, "", wakeup) as server:
         status = server.poll()
         filters = () if status.commits_waiting else server.binlog_filters()

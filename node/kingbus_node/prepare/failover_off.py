@@ -9,11 +9,10 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.init_connect import UNFENCED_SQL
+from kingbus_node.dbserver.dba.session import variable_name
+from kingbus_node.dbserver.dba.settings import literal
+from kingbus_node.dbserver.init_connect import UNFENCED_SQL
 from kingbus_node.prepare.server import Server
-from kingbus_node.provision.session import variable_name
-from kingbus_node.provision.settings import literal
 from kingbus_node.util.addresses import Address
 
 _TUNED: Final = ("innodb_flush_log_at_trx_commit", "sync_binlog", "slave_net_timeout")
@@ -26,7 +25,7 @@ def file_name(address: Address) -> str:
 
 
 def script(server: Server) -> bytes:
-    """Return the script for a server whose settings are planned, but not changed yet. Raises SourceError."""
+    """Return the script for a server whose settings are planned, but not changed yet. Raises ServerError."""
     header = f"-- The settings of {server.address} before failover. See docs/failover.md#turn-failover-off.\n"
     return (header + "".join(f"{statement};\n" for statement in _statements(server))).encode()
 
@@ -58,7 +57,7 @@ def _semi_sync_statements(server: Server) -> Iterator[str]:
     variables = server.variables
     *options, enabled = (
         variable_name(variables, name) if server.has_semi_sync else name
-        for name in SERVER_CLASSES[server.session.flavor].semi_sync_variables()
+        for name in server.session.dialect.semi_sync_settings
     )
     yield f"SET GLOBAL {enabled} = OFF"  # in any case: a commit that is waiting would keep its endless timeout
     for name in options:

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import serialization
 
 from kingbus_node.config.loader import parse, read_document
 from kingbus_node.config.schema import Config
-from kingbus_node.source.login import parse_keys
+from kingbus_node.dbserver.client.auth_plugins import parse_keys
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.pem import read_pem

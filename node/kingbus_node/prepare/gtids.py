@@ -9,10 +9,10 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from kingbus_node.failover.server.channel import quote
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.settings import GTID_MODES
+from kingbus_node.dbserver.dialect import quote
 from kingbus_node.prepare.server import Server
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.settings import GTID_MODES
 
 WITHOUT_GTIDS: Final = (
     "The source has no GTIDs, so the cluster will follow it by file and position. GTIDs would add failover, a switch "
@@ -61,7 +61,7 @@ def plan_gtids(source: Server, candidates: Sequence[Server], reader: str) -> lis
 
 def _other_readers(server: Server, candidates: Sequence[Server]) -> set[str]:
     """Return the accounts that read the server's binlog, apart from the connections of candidates."""
-    named = Counter(one.channels[0]["Master_User"] for one in candidates if one.replicates_from(server))
+    named = Counter(one.channels[0].user for one in candidates if one.replicates_from(server))
     return set(Counter(server.readers()) - named)
 
 
@@ -71,7 +71,7 @@ def _obstacle(server: Server, source: Server, readers: Collection[str]) -> str:
         return f"has replicas that are not among the candidates (logged in as {', '.join(sorted(readers))})"
     if server.channels and (server is source or not server.replicates_from(source)):
         return "replicates from another server"
-    if any(row["Slave_IO_Running"] != "Yes" or row["Slave_SQL_Running"] != "Yes" for row in server.channels):
+    if any(not (channel.connected and channel.applying) for channel in server.channels):
         return "is a replica that is not running"
     if server is not source or server.variables["enforce_gtid_consistency"] == "ON":
         return ""
@@ -84,7 +84,7 @@ def _obstacle(server: Server, source: Server, readers: Collection[str]) -> str:
 
 
 def enable_gtids(source: Server, servers: Sequence[Server]) -> None:
-    """Take `servers` to gtid_mode = ON from the step at which each is. Raises ProvisionError and SourceError."""
+    """Take `servers` to gtid_mode = ON from the step at which each is. Raises OperationError and ServerError."""
     for server in servers:
         server.session.run("SET PERSIST enforce_gtid_consistency = ON")
     for number, mode in enumerate(GTID_MODES):
@@ -100,14 +100,14 @@ def _await_anonymous_transactions(source: Server, servers: Sequence[Server]) -> 
     for server in servers:  # the source comes first
         for channel in server.channels:
             file, size, *_ = source.session.connection.query("SHOW BINARY LOGS")[-1]
-            reached = f"SELECT SOURCE_POS_WAIT({quote(str(file))}, {size}, 1, {quote(channel['Channel_Name'])}) >= 0"
+            reached = f"SELECT SOURCE_POS_WAIT({quote(str(file))}, {size}, 1, {quote(channel.name)}) >= 0"
             _wait(server, "catch up with the source", reached)
         _wait(server, "end its open transactions", _NONE_ANONYMOUS)
 
 
 def _wait(server: Server, what: str, condition: str) -> None:
     if not server.session.wait_until(lambda: server.session.value(condition) == "1", _TIMEOUT):
-        raise ProvisionError(
+        raise OperationError(
             f"{server.address} did not {what} within {_TIMEOUT:g} s, so gtid_mode is still ON_PERMISSIVE. Run the "
             "same command again to continue",
             Reason.BUSY,

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.failover.server.base import SEMI_SYNC
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import variable_name
+from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
 from kingbus_node.prepare.server import Server
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.session import variable_name
 from kingbus_node.source.other_replicas import enough_other_replicas, read_semi_sync
 
 _MANUAL: Final = "docs/configuration.md#other-semi-sync-replicas"
@@ -23,7 +23,7 @@ def is_on(source: Server) -> bool:
 
 def is_served_by_others(source: Server, reader: str | None) -> bool:
     """Return whether the source's commits wait for replicas, and would return without the cluster. `reader` is the
-    account with which the cluster reads, or None for a cluster that has never run. Raises SourceError.
+    account with which the cluster reads, or None for a cluster that has never run. Raises ServerError.
     """
     return any(user != reader for user in source.readers()) and enough_other_replicas(source.session.connection) > 0
 
@@ -45,8 +45,8 @@ def describe(source: Server, settings: SourceSettings, *, has_others: bool) -> s
 
 
 def refuse_takeover(source: Server, candidates: Sequence[Server], reader: str | None) -> None:
-    """Raise ProvisionError if failover would take semi-sync away from other replicas, be they candidates or too few.
-    For `reader`, see `is_served_by_others`. Raises SourceError.
+    """Raise OperationError if failover would take semi-sync away from other replicas, be they candidates or too few.
+    For `reader`, see `is_served_by_others`. Raises ServerError.
     """
     if not is_on(source):
         return
@@ -57,7 +57,7 @@ def refuse_takeover(source: Server, candidates: Sequence[Server], reader: str | 
     has_more_clients = read_semi_sync(source.session.connection).clients > len(readers) - len(others)
     if has_more_clients or (len(others) > len(asynchronous) and is_served_by_others(source, reader)):
         enabled = variable_name(source.variables, f"{SEMI_SYNC}enabled")
-        raise ProvisionError(
+        raise OperationError(
             f"{source.address} has semi-sync replicas, on which another system's failover may rely. With failover, "
             "Kingbus would acknowledge commits in their place, so nothing was changed. Leave out --candidate; or turn "
             f"the other system off, run SET GLOBAL {enabled} = OFF there, and run this again",
@@ -68,4 +68,4 @@ def refuse_takeover(source: Server, candidates: Sequence[Server], reader: str | 
 def _is_asynchronous(replica: Server) -> bool:
     """Return whether a replica is connected, and does not acknowledge."""
     enabled = replica.variables.get(variable_name(replica.variables, "rpl_semi_sync_replica_enabled"))
-    return replica.channels[0]["Slave_IO_Running"] == "Yes" and enabled != "ON"
+    return replica.channels[0].connected and enabled != "ON"

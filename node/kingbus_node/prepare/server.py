@@ -8,17 +8,15 @@ import zlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
-from kingbus_node.failover.server import init_connect
-from kingbus_node.failover.server.base import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.mysql import SEMI_SYNC_LIBRARY, SEMI_SYNC_PLUGIN
-from kingbus_node.provision.channel import Channel
+from kingbus_node.dbserver import init_connect
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.session import DbaSession, variable_name
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.identity import STRIDE
+from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
+from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC_LIBRARY, SEMI_SYNC_PLUGIN
 from kingbus_node.provision.plugins import install_plugin
-from kingbus_node.provision.session import Session, variable_name
-from kingbus_node.source.connection import QueryError
-from kingbus_node.source.connector import STRIDE
-from kingbus_node.source.errors import Refused
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
 _NET_TIMEOUT: Final = 10
@@ -27,16 +25,16 @@ _OPTION_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n", "\
 
 
 class Server:
-    """The source or a candidate. Methods raise SourceError.
+    """The source or a candidate. Methods raise ServerError.
 
     `persist`: the settings to change now. `option_lines`: those that need my.cnf and a restart. `todo`: other work that
     is left to the DBA, each to follow the server's name.
     """
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: DbaSession) -> None:
         self.session, self.address = session, session.address
         self.variables = session.variables()
-        self.channels = Channel(session).others()
+        self.channels = ReplicaChannel(session).others()
         self.persist: dict[str, str] = {}
         self.option_lines: dict[str, str] = {}
         self.todo: list[str] = []
@@ -74,15 +72,13 @@ class Server:
         return bool(self.session.value(f"SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = {quote(admin)}"))
 
     def replicates_from(self, source: Server) -> bool:
-        column, name = ("Master_Server_Id", "server_id") if self.session.is_mariadb else ("Master_UUID", "server_uuid")
-        return [row[column] for row in self.channels] == [source.variables[name]]
+        return [one.source.name for one in self.channels] == [source.variables[self.session.dialect.identity_variable]]
 
     def plan_settings(self, admin: str | None) -> None:
         """Find the missing settings, except for GTIDs and the server_id, which depend on the other servers. `admin` is
         the account that manages it, or None without failover.
         """
-        kind = SERVER_CLASSES[self.session.flavor]
-        for name in kind.required_on if admin else ("log_bin",):
+        for name in self.session.dialect.required_for_failover if admin else ("log_bin",):
             if name != "gtid_mode" and self.variables.get(name) != "ON":
                 self.option_lines[name] = "binlog" if name == "log_bin" else "ON"
         if "log_bin" in self.option_lines and self.variables["binlog_format"] != "ROW":

@@ -14,8 +14,14 @@ from pathlib import Path
 from typing import Final, get_args
 
 from kingbus_node.config.schema import TlsMode
-from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.init_connect import own_statements
+from kingbus_node.dbserver.client.connection import read_password, read_user
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.dba.settings import change, run_while_read_only
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.init_connect import own_statements
 from kingbus_node.prepare import check, failover_off, kubernetes, semi_sync
 from kingbus_node.prepare.accounts import Account, account_statements, generate_password
 from kingbus_node.prepare.candidates import refuse_unrelated
@@ -34,13 +40,6 @@ from kingbus_node.prepare.files import (
 )
 from kingbus_node.prepare.gtids import WITHOUT_GTIDS, enable_gtids, plan_gtids
 from kingbus_node.prepare.server import Server
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
-from kingbus_node.provision.observer import Observer
-from kingbus_node.provision.session import Session, first_login
-from kingbus_node.provision.settings import change, run_while_read_only
-from kingbus_node.source.connection import read_password, read_user
-from kingbus_node.source.errors import SourceError
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
 
@@ -78,16 +77,16 @@ class Result:
 
 
 def prepare(request: Request, login: Login, observer: Observer) -> Result:
-    """Prepare the servers, and write the cluster's files. Raises ProvisionError, ConfigError and OSError."""
+    """Prepare the servers, and write the cluster's files. Raises OperationError, ConfigError and OSError."""
     files = ClusterFiles(request.directory)
     with contextlib.ExitStack() as stack:
         servers, mark = [], f"{_LOCK}_{secrets.token_hex(8)}"
         for address in (request.source, *request.candidates):
             with _on(address):
                 with first_login():
-                    session = stack.enter_context(contextlib.closing(Session(login, address, observer)))
+                    session = stack.enter_context(contextlib.closing(DbaSession(login, address, observer)))
                 if session.value(f"SELECT GET_LOCK('{mark}', 0)") != "1":
-                    raise ProvisionError(f"{address} is a server that was already named. Name each once", Reason.IN_USE)
+                    raise OperationError(f"{address} is a server that was already named. Name each once", Reason.IN_USE)
                 session.lock(name=_LOCK)
                 servers.append(Server(session))
         with _on(request.source):
@@ -99,8 +98,8 @@ def _on(address: Address) -> Iterator[None]:
     """Name the server in its errors."""
     try:
         yield
-    except SourceError as error:
-        raise ProvisionError(f"{address}: {error}") from error
+    except ServerError as error:
+        raise OperationError(f"{address}: {error}") from error
 
 
 class _Preparation:
@@ -176,14 +175,14 @@ class _Preparation:
             files.create({"node": {"name": "node-1", "data_dir": TRIAL_DATA}, "serve": serve, "source": source})
         settings = files.config.source
         if request.source not in settings.servers:
-            raise ProvisionError(
+            raise OperationError(
                 f"{files.home / CONFIGURATION} is for {', '.join(map(str, settings.servers))}, not {request.source}. "
                 "Name one of these as the source, correct source.endpoints, or choose another directory with --to"
             )
         added = [str(address) for address in request.candidates if address not in settings.servers]
         mode = request.mode or ("manual" if request.candidates and settings.failover.mode == "off" else None)
         if mode and len(settings.servers) + len(added) < 2:
-            raise ProvisionError("failover needs a server to promote. Name one with --candidate")
+            raise OperationError("failover needs a server to promote. Name one with --candidate")
 
         def edit(source: Document) -> None:
             if request.user and "user_file" not in source:
@@ -242,21 +241,21 @@ class _Preparation:
             if failover.admin_user_file.exists():
                 user = text_files.read_text(failover.admin_user_file).strip()
                 if not user or "\n" in user:
-                    raise ProvisionError(f"{files.shown(failover.admin_user_file)}: expected only the account's name")
+                    raise OperationError(f"{files.shown(failover.admin_user_file)}: expected only the account's name")
             if user == reader.user and failover.admin_password_file != settings.password_file:
-                raise ProvisionError(f"both accounts would be named {user}. Choose another name with --admin-user")
+                raise OperationError(f"both accounts would be named {user}. Choose another name with --admin-user")
             files.add(failover.admin_user_file, user.encode())
             admin = self._account(user, failover.admin_password_file, reads=user == reader.user, manages=True)
             reader = admin if admin.reads else reader
         for wanted, account in ((self._request.user, reader), (self._request.admin_user, admin)):
             if wanted and (account is None or account.user != wanted):
                 has = "no failover" if account is None else f"the account {account.user}"
-                raise ProvisionError(f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used")
+                raise OperationError(f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used")
         return reader, admin
 
     def _account(self, user: str, file: Path | None, *, reads: bool, manages: bool) -> Account:
         if file is None:
-            raise ProvisionError(f"{self._files.home / CONFIGURATION} names no password file for {user}. Add one")
+            raise OperationError(f"{self._files.home / CONFIGURATION} names no password file for {user}. Add one")
         is_new = not file.exists()
         password = generate_password(server.variables for server in self._servers) if is_new else read_password(file)
         self._files.add(file, password)
@@ -265,7 +264,7 @@ class _Preparation:
     def _refuse_unsuitable(self, *, failover: bool) -> None:
         source = self._source.session
         for session in (server.session for server in self._servers):
-            oldest = SERVER_CLASSES[session.flavor].oldest
+            oldest = session.dialect.oldest_managed
             problem = ""
             if session.flavor is not source.flavor:
                 problem = (
@@ -276,7 +275,7 @@ class _Preparation:
             elif session.is_mariadb and self._request.mode == "automatic":
                 problem = "is MariaDB, and automatic failover needs MySQL. Use --failover manual"
             if problem:
-                raise ProvisionError(f"{session.address} {problem}", Reason.SETTINGS)
+                raise OperationError(f"{session.address} {problem}", Reason.SETTINGS)
 
     def _plan_semi_sync(self, reader: Account, admin: Account | None, *, is_new: bool) -> None:
         source, user = self._source, None if is_new else reader.user

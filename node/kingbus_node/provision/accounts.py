@@ -4,26 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.provision.plugins import loaded_plugins
-from kingbus_node.provision.session import Session
 
 
-def check_series(session: Session, name: str, version: tuple[int, ...], reason: Reason) -> None:
-    """Raise ProvisionError unless the server can load a whole dump, `name`, that is from a server of `version`."""
+def check_series(session: DbaSession, name: str, version: tuple[int, ...], reason: Reason) -> None:
+    """Raise OperationError unless the server can load a whole dump, `name`, that is from a server of `version`."""
     series = ".".join(map(str, version[:2]))
     if session.version[:2] < version[:2]:
-        raise ProvisionError(f"{name} is from version {series}: use a server that is not older", reason)
+        raise OperationError(f"{name} is from version {series}: use a server that is not older", reason)
     if not session.is_mariadb and version < (8,) <= session.version:
-        raise ProvisionError(
+        raise OperationError(
             f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}. Use a "
             "MySQL 5.7 server, and upgrade it afterwards",
             reason,
         )
 
 
-def account_warnings(session: Session, version: tuple[int, ...]) -> Iterator[str]:
-    """Yield what a server still needs after it has loaded the system tables of `version`. Raises SourceError."""
+def account_warnings(session: DbaSession, version: tuple[int, ...]) -> Iterator[str]:
+    """Yield what a server still needs after it has loaded the system tables of `version`. Raises ServerError."""
     if () < version[:2] < session.version[:2]:
         upgrade = "run mariadb-upgrade on it" if session.is_mariadb else "restart it once with --upgrade=FORCE"
         yield (

@@ -13,16 +13,17 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.config.schema import SourceTls
-from kingbus_node.failover.server.base import global_privileges
-from kingbus_node.failover.server.channel import ENDLESS_RETRIES, LOGIN_ERRORS, quote
-from kingbus_node.provision.channel import Channel, ChannelStatus
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.session import DbaSession, variable_name
+from kingbus_node.dbserver.dba.settings import change, missing_options
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, LOGIN_ERRORS, ChannelStatus
+from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.follow import Follower
-from kingbus_node.provision.login import Login
-from kingbus_node.provision.session import Session, variable_name
-from kingbus_node.provision.settings import change, missing_options
-from kingbus_node.source.errors import Disconnected, Refused
 
 _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
 _NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
@@ -40,20 +41,20 @@ class ReplicationAccount:
     ca: str = ""
 
 
-def check_account(session: Session, cluster: ClusterView, account: ReplicationAccount) -> None:
-    """Raise ProvisionError if the server could not replicate with the account. Only note it if this machine cannot
+def check_account(session: DbaSession, cluster: ClusterView, account: ReplicationAccount) -> None:
+    """Raise OperationError if the server could not replicate with the account. Only note it if this machine cannot
     tell.
     """
     if not cluster.nodes:
-        raise ProvisionError("the nodes do not know their addresses. Give --node, or set serve.advertise")
+        raise OperationError("the nodes do not know their addresses. Give --node, or set serve.advertise")
     if account.user in cluster.filtered_users:
-        raise ProvisionError(
+        raise OperationError(
             f"{account.user} has a table filter, so {session.address} would get a copy of the hidden tables that then "
             "goes out of date. Give a --user without a filter, or see docs/filters.md#a-filtered-replica",
             Reason.FILTERED,
         )
     if len(account.password.encode()) > (limit := _MAX_PASSWORD * (3 if session.is_mariadb else 1)):
-        raise ProvisionError(
+        raise OperationError(
             f"{session.address} cannot replicate with a password of over {limit} bytes. Give {account.user} a shorter "
             "one",
             Reason.PRIVILEGES,
@@ -61,7 +62,7 @@ def check_account(session: Session, cluster: ClusterView, account: ReplicationAc
     if not session.has_tls:
         lacks = f"{session.address} lacks TLS 1.2"
         if account.ca:
-            raise ProvisionError(f"{lacks}, so it cannot verify the nodes. Leave out --node-ca", Reason.SETTINGS)
+            raise OperationError(f"{lacks}, so it cannot verify the nodes. Leave out --node-ca", Reason.SETTINGS)
         session.observer.note(f"{lacks}, so it will replicate without encryption.")
     problem = f"this machine lacks {account.ca}"
     if not account.ca or Path(account.ca).is_file():
@@ -70,32 +71,34 @@ def check_account(session: Session, cluster: ClusterView, account: ReplicationAc
         for node in cluster.nodes:
             try:
                 with contextlib.closing(login.connect(node)) as connection:
-                    granted = global_privileges(connection)
+                    granted = read_grants(connection).global_privileges
             except Refused as error:
-                raise ProvisionError(str(error), Reason.PRIVILEGES) from error
+                raise OperationError(str(error), Reason.PRIVILEGES) from error
             except Disconnected as error:
                 problem = str(error)
                 continue
             if "REPLICATION SLAVE" not in granted:
-                raise ProvisionError(f"{account.user} may not replicate from the cluster", Reason.PRIVILEGES)
+                raise OperationError(f"{account.user} may not replicate from the cluster", Reason.PRIVILEGES)
             return
     session.observer.note(f"The account {account.user} cannot be checked in advance: {problem}.")
 
 
-def replicates_from(session: Session, cluster: ClusterView) -> bool:
+def replicates_from(session: DbaSession, cluster: ClusterView) -> bool:
     """Return whether the server's default channel runs, and reads from the cluster."""
-    status = Channel(session, default=True).status()
+    status = ReplicaChannel(session, default=True).status()
     if status is None or not (status.receiving and status.applying):
         return False
     own = str(cluster.server_id) if session.is_mariadb else cluster.state.metadata.cluster_uuid
-    return status.source == own
+    return status.source.name == own
 
 
-def attach(session: Session, cluster: ClusterView, account: ReplicationAccount, at: FilePosition | None = None) -> None:
+def attach(
+    session: DbaSession, cluster: ClusterView, account: ReplicationAccount, at: FilePosition | None = None
+) -> None:
     """Point the server's default channel at the cluster, by GTID or else `at` a position, and start it. Leave the
     server read-only.
     """
-    channel, variables = Channel(session, default=True), session.variables()
+    channel, variables = ReplicaChannel(session, default=True), session.variables()
     has_list = not session.is_mariadb and session.version >= (8, 0, 23) and at is None  # a list needs GTIDs
     nodes = cluster.nodes if has_list else cluster.nodes[:1]
     session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")
@@ -129,7 +132,7 @@ def attach(session: Session, cluster: ClusterView, account: ReplicationAccount, 
         )
 
 
-def stop_writes(session: Session) -> None:
+def stop_writes(session: DbaSession) -> None:
     """Keep out the writes of clients and of scheduled events, but admit this session's. A source's semi-sync is turned
     off, since the applier would wait for an acknowledgement.
     """
@@ -138,15 +141,15 @@ def stop_writes(session: Session) -> None:
     change(session, scheduler | {"rpl_semi_sync_source_enabled": "OFF", "read_only": "ON", "super_read_only": "OFF"})
 
 
-def make_read_only(session: Session) -> None:
+def make_read_only(session: DbaSession) -> None:
     """Keep out all writes, on MySQL also an administrator's, and also after a restart where the server can."""
     if not session.is_mariadb:
         session.run(f"SET {'PERSIST' if session.can_persist else 'GLOBAL'} super_read_only = 'ON'")
         session.assume({"super_read_only": "ON"})
 
 
-def catch_up(session: Session, cluster: ClusterView) -> None:
-    """Wait until the server is connected, and has applied what the cluster has now. Raises ProvisionError at any error
+def catch_up(session: DbaSession, cluster: ClusterView) -> None:
+    """Wait until the server is connected, and has applied what the cluster has now. Raises OperationError at any error
     of replication, and if the server then has an errant transaction.
     """
     session.observer.step(f"Wait until {session.address} has caught up")
@@ -155,7 +158,7 @@ def catch_up(session: Session, cluster: ClusterView) -> None:
     cluster.refresh()
     _CatchUp(session, cluster.goal(session.position())).run()
     if errant := cluster.errant_gtids(session, session.position()):
-        raise ProvisionError(
+        raise OperationError(
             f"{session.address} has the errant transactions {errant}: a client has written to it. Keep all clients "
             "away, and fill it again",
             Reason.POSITION,
@@ -163,8 +166,8 @@ def catch_up(session: Session, cluster: ClusterView) -> None:
 
 
 class _CatchUp(Follower):
-    def __init__(self, session: Session, goal: Position) -> None:
-        super().__init__(session, Channel(session, default=True))
+    def __init__(self, session: DbaSession, goal: Position) -> None:
+        super().__init__(session, ReplicaChannel(session, default=True))
         self._goal = goal
         self._total = 0 if isinstance(goal, FilePosition) else _distance(session.position(), goal)
 
@@ -175,7 +178,7 @@ class _CatchUp(Follower):
         code, error = status.receiver_error
         if code in LOGIN_ERRORS or idle > _CONNECT_TIMEOUT:
             cause = f"{error.rstrip('. ')} (error {code})" if code else "no answer"
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._session.address} cannot connect to the cluster: {cause}. Check the account, or name an "
                 "address that it can reach with --node, and run this again",
                 Reason.REPLICATION,

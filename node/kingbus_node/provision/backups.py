@@ -10,11 +10,11 @@ from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import KeysError, ObjectError
 from kingbus_node.archive.usable_backups import ListedBackup, list_backups
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import version_number
 from kingbus_node.provision.accounts import check_series
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
-from kingbus_node.provision.session import Session
-from kingbus_node.source.checks import version_number
 
 _SHOWN: Final = 3
 _Start = TypeVar("_Start")
@@ -22,13 +22,13 @@ _Start = TypeVar("_Start")
 
 def choose_backup(
     catalog: ArchiveCatalog,
-    session: Session,
+    session: DbaSession,
     wanted: str | None,
     find_start: Callable[[ListedBackup, Backup], _Start],
     if_none: str,
 ) -> tuple[SqlDump, _Start]:
-    """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no ProvisionError, and
-    that function's result. Raises ProvisionError, with the message `if_none` if no backup fits, and StoreError.
+    """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no OperationError, and
+    that function's result. Raises OperationError, with the message `if_none` if no backup fits, and StoreError.
     """
     problems = []
     for item in reversed(list_backups(catalog)):
@@ -39,17 +39,17 @@ def choose_backup(
                 check_series(session, f"backup {item.id}", version, Reason.BACKUP)
                 dump = SqlDump(backup.id, backup.bytes, backup.started, partial(_read, catalog, backup), version)
                 return dump, find_start(item, backup)
-            except ProvisionError as error:
+            except OperationError as error:
                 if wanted is not None:
                     raise
                 problems.append(str(error))
     if wanted is not None:
-        raise ProvisionError(f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP)
-    raise ProvisionError(if_none + "".join(f"\n  {problem}" for problem in problems[:_SHOWN]), Reason.BACKUP)
+        raise OperationError(f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP)
+    raise OperationError(if_none + "".join(f"\n  {problem}" for problem in problems[:_SHOWN]), Reason.BACKUP)
 
 
-def unusable(item: ListedBackup) -> ProvisionError:
-    return ProvisionError(f"backup {item.id} cannot be used: {item.problem}", Reason.BACKUP)
+def unusable(item: ListedBackup) -> OperationError:
+    return OperationError(f"backup {item.id} cannot be used: {item.problem}", Reason.BACKUP)
 
 
 def _loadable(item: ListedBackup) -> Backup:
@@ -57,7 +57,7 @@ def _loadable(item: ListedBackup) -> Backup:
     if backup is None:
         raise unusable(item)
     if backup.kind is not BackupKind.DUMP:
-        raise ProvisionError(
+        raise OperationError(
             f"{name} is not an SQL dump. Write it out with `kingbus backup fetch`, start a server on it with its own "
             "tool, and restore into that server",
             Reason.BACKUP,
@@ -71,7 +71,7 @@ def _read(catalog: ArchiveCatalog, backup: Backup) -> Iterator[bytes]:
     except KeysError:
         raise
     except ObjectError as error:  # only reading finds this, so the next run would choose the same backup
-        raise ProvisionError(
+        raise OperationError(
             f"{error}. Run this again with --backup and the id of an older one from `kingbus backup list`",
             Reason.BACKUP,
         ) from error

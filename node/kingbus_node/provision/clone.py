@@ -8,16 +8,15 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.events import list_events
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import SYSTEM_SCHEMAS, DbaSession
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
+from kingbus_node.dbserver.events import list_events
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import make_read_only
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.load import LOAD_LOCK, end_earlier_load
 from kingbus_node.provision.plugins import install_plugin, loaded_plugins
-from kingbus_node.provision.session import SYSTEM_SCHEMAS, Session
-from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import Disconnected, Refused, SourceError
 
 _PLUGIN: Final = ("clone", "mysql_clone.so")
 _OLDEST: Final = (8, 0, 24)  # the first that can persist skip_replica_start
@@ -33,16 +32,16 @@ _UNSUPERVISED_WAIT: Final = 20.0  # for a container's restart policy, which the 
 _POLL_INTERVAL: Final = 0.2
 
 
-class CloneFailedError(ProvisionError):
+class CloneFailedError(OperationError):
     """A clone that has left the recipient running, without GTIDs."""
 
 
-def clone_obstacle(donor: Session, recipient: Session) -> str:
+def clone_obstacle(donor: DbaSession, recipient: DbaSession) -> str:
     """Return why the recipient cannot clone the donor, or ''. A missing library shows only when it is installed."""
     return next(_obstacles(donor, recipient), "")
 
 
-def _obstacles(donor: Session, recipient: Session) -> Iterator[str]:
+def _obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
     oldest = min(donor.version, recipient.version)
     if recipient.is_mariadb or oldest < _OLDEST:
         yield "the clone plugin needs MySQL 8.0.24 or newer"
@@ -59,7 +58,7 @@ def _obstacles(donor: Session, recipient: Session) -> Iterator[str]:
     if not donor.position():  # they are what tells a finished clone from a failed one
         yield f"{donor.address} has no GTIDs yet"
     is_held = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
-    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and list_events(donor.statements, "STATUS = 'ENABLED'"):
+    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and list_events(donor.executor, "STATUS = 'ENABLED'"):
         yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
     if table := donor.value(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME) FROM information_schema.TABLES WHERE ENGINE NOT IN ('InnoDB', "
@@ -68,9 +67,9 @@ def _obstacles(donor: Session, recipient: Session) -> Iterator[str]:
         yield f"a clone would lack the rows of {table}, which is not an InnoDB table"
 
 
-def clone(donor: Session, recipient: Session, command: journal.Command) -> None:
+def clone(donor: DbaSession, recipient: DbaSession, command: journal.Command) -> None:
     """Replace the recipient's data, and reconnect its session after the restart, with the donor's login. Raises
-    CloneFailedError, ProvisionError and SourceError.
+    CloneFailedError, OperationError and ServerError.
     """
     try:
         for server in (donor, recipient):
@@ -96,7 +95,7 @@ def clone(donor: Session, recipient: Session, command: journal.Command) -> None:
     _await_restart(donor, recipient, _RESTART_WAIT if is_supervised else _UNSUPERVISED_WAIT)
 
 
-def _copy(donor: Session, recipient: Session) -> bool:
+def _copy(donor: DbaSession, recipient: DbaSession) -> bool:
     """Run the clone, and return whether the recipient restarts by itself."""
     login, address = donor.login, donor.address
     password = recipient.secret(login.password.decode(errors="surrogateescape"))
@@ -109,7 +108,7 @@ def _copy(donor: Session, recipient: Session) -> bool:
         recipient.run(statement)
         return True
     # On a connection of its own, which the next run can end if this process is killed.
-    with contextlib.closing(Session(recipient.login, recipient.address)) as cloner, ThreadPoolExecutor(1) as thread:
+    with contextlib.closing(DbaSession(recipient.login, recipient.address)) as cloner, ThreadPoolExecutor(1) as thread:
         cloner.run(f"DO GET_LOCK('{LOAD_LOCK}', 0)")
         copy = thread.submit(cloner.run, statement, timeout=_CLONE_TIMEOUT)
         try:
@@ -119,10 +118,10 @@ def _copy(donor: Session, recipient: Session) -> bool:
                 done, total = (int(size or 0) for size in recipient.connection.query(sizes)[0])
                 if total:
                     recipient.observer.progress("Cloning", min(done, total), total)
-        except SourceError:
+        except ServerError:
             pass  # it is shutting down. The clone's own result tells why
         except BaseException:
-            with contextlib.suppress(SourceError):
+            with contextlib.suppress(ServerError):
                 end_earlier_load(recipient, recipient.keep_alive)
             raise
         try:
@@ -134,9 +133,9 @@ def _copy(donor: Session, recipient: Session) -> bool:
     return True
 
 
-def _await_restart(donor: Session, recipient: Session, seconds: float) -> None:
+def _await_restart(donor: DbaSession, recipient: DbaSession, seconds: float) -> None:
     deadline = time.monotonic() + seconds
-    with contextlib.suppress(SourceError):
+    with contextlib.suppress(ServerError):
         while time.monotonic() < deadline:
             recipient.value("SELECT 1")
             recipient.observer.check_interrupt(_POLL_INTERVAL)
@@ -146,7 +145,7 @@ def _await_restart(donor: Session, recipient: Session, seconds: float) -> None:
             recipient.lock()
             return
         recipient.observer.check_interrupt(_POLL_INTERVAL)
-    raise ProvisionError(
+    raise OperationError(
         f"{recipient.address} has the copy, but has not restarted within {seconds:.0f} s. Start it, and run the same "
         "command again to finish",
         Reason.INTERRUPTED,

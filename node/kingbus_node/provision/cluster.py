@@ -14,10 +14,10 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
-from kingbus_node.provision.channel import channel_users
+from kingbus_node.dbserver.dba.channel import channel_users
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import Settings
 from kingbus_node.provision.follow import has_reached, position_goal
-from kingbus_node.provision.session import Session
-from kingbus_node.provision.settings import Settings
 from kingbus_node.serve.filtered_replicas import Filtered, find_filtered
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.source_variables import stored_variables
@@ -65,8 +65,8 @@ class ClusterView:
     def refresh(self) -> None:
         self.state = self.read_state()
 
-    def find_filtered(self, session: Session) -> Filtered | None:
-        """Return why a server is a filtered replica, or None. Raises SourceError."""
+    def find_filtered(self, session: DbaSession) -> Filtered | None:
+        """Return why a server is a filtered replica, or None. Raises ServerError."""
         self.refresh()
         own = str(self.server_id) if session.is_mariadb else self.state.metadata.cluster_uuid
         return find_filtered(self.state.metadata, session.identity(), channel_users(session, own), self.filtered_users)
@@ -80,8 +80,8 @@ class ClusterView:
             self.refresh()
         return beyond
 
-    def errant_gtids(self, session: Session, position: ExecutedSet) -> ExecutedSet:
-        """Return the transactions of a server at `position` that the log lacks. Raises SourceError."""
+    def errant_gtids(self, session: DbaSession, position: ExecutedSet) -> ExecutedSet:
+        """Return the transactions of a server at `position` that the log lacks. Raises ServerError."""
         # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
         written = session.binlog_state()
         return self.lacks(position, session.tick) or (self.lacks(written, session.tick) if written else written)

@@ -8,37 +8,39 @@ from typing import Final
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.attach import replicates_from
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_source import inspect_dump_source, read_gtids
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
 from kingbus_node.provision.journal import unfinished_command
-from kingbus_node.provision.session import Session
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.source.history import binlog_end
 
 _CHUNK: Final = 1 << 20
 
 
-def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> tuple[ExecutedSet, FilePosition | None]:
-    """Return the donor's GTIDs, and its position if those will not do. Raises ProvisionError unless it has exactly a
+def check_donor(
+    donor: DbaSession, recipient: DbaSession, cluster: ClusterView
+) -> tuple[ExecutedSet, FilePosition | None]:
+    """Return the donor's GTIDs, and its position if those will not do. Raises OperationError unless it has exactly a
     part of the cluster's history.
     """
     name, earlier = donor.address, cluster.state
     if donor.flavor is not cluster.flavor:
-        raise ProvisionError(f"{name} runs {donor.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+        raise OperationError(f"{name} runs {donor.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
     check_series(recipient, f"a copy of {name}", donor.version, Reason.SETTINGS)
     server = inspect_dump_source(donor.connection, by_position=earlier.metadata.by_position)
     identity = "server_id" if donor.is_mariadb else "server_uuid"
     if server.identity == recipient.value(f"SELECT @@{identity}"):
-        raise ProvisionError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
+        raise OperationError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
     if command := unfinished_command(donor):
-        raise ProvisionError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
+        raise OperationError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
     if filtered := cluster.find_filtered(donor):
-        raise ProvisionError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
+        raise OperationError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
     gtids = read_gtids(donor.connection, donor.flavor)
     if earlier.metadata.by_position:
         refuse_unless_source(name, server, earlier)
@@ -46,33 +48,33 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> tup
             donor, cluster, read_anchor(donor.login, name, binlog_end(donor.connection), earlier)
         )
     if beyond := cluster.errant_gtids(donor, gtids):
-        raise ProvisionError(
+        raise OperationError(
             f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
             "cluster. Use another server, or if this is the source, wait until the cluster has caught up",
             Reason.POSITION,
         )
     if cluster.executed and not gtids:
-        raise ProvisionError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
+        raise OperationError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
     is_source = server.identity == cluster.source_fact(identity)
     if not (gtids or is_source or replicates_from(donor, cluster)):
         # The source's data can be older than its first GTID, so an empty server has the same GTIDs as a copy.
-        raise ProvisionError(
+        raise OperationError(
             f"{name} has no GTIDs and is not a replica of the cluster, so it may lack the source's data. Use --from "
             f"{cluster.source}",
             Reason.POSITION,
         )
     if not cluster.can_continue(gtids):
-        raise ProvisionError(
+        raise OperationError(
             f"{name} is so far behind that the cluster has purged the binlogs that it lacks. Use another server",
             Reason.POSITION,
         )
     return gtids, None
 
 
-def _await_anchor(donor: Session, cluster: ClusterView, anchor: Anchor) -> FilePosition:
-    """Return the anchor's position once the cluster has it. Raises ProvisionError."""
+def _await_anchor(donor: DbaSession, cluster: ClusterView, anchor: Anchor) -> FilePosition:
+    """Return the anchor's position once the cluster has it. Raises OperationError."""
     if not cluster.has_anchor(anchor, donor.observer.check_interrupt):
-        raise ProvisionError(
+        raise OperationError(
             f"the cluster does not have {anchor.position} as {donor.address} wrote it: it is behind, or that server "
             "was reset or restored. See `kingbus status`, and try again",
             Reason.POSITION,
@@ -83,8 +85,8 @@ def _await_anchor(donor: Session, cluster: ClusterView, anchor: Anchor) -> FileP
 class StreamedDump:
     """A dump of the donor, which starts when its first chunk is read."""
 
-    def __init__(self, donor: Session, cluster: ClusterView, *, by_position: bool = False) -> None:
-        """Check the server, the account and the tool. Raises ProvisionError and SourceError."""
+    def __init__(self, donor: DbaSession, cluster: ClusterView, *, by_position: bool = False) -> None:
+        """Check the server, the account and the tool. Raises OperationError and ServerError."""
         self._donor, self._cluster = donor, cluster
         self._dump = Dump(donor.login, donor.address, by_position=by_position)
         self.at = FilePosition("<file of the dump>", 0) if by_position else None

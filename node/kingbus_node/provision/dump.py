@@ -25,6 +25,10 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import ClientProgram, Login
+from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.provision.dump_source import (
     DumpSource,
     check_privileges,
@@ -35,11 +39,8 @@ from kingbus_node.provision.dump_source import (
     schemas_with_triggers,
     unversioned_changes,
 )
-from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.floats import corrections, read_float_tables
-from kingbus_node.provision.login import ClientProgram, Login
 from kingbus_node.provision.tool_output import ToolOutput
-from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.history import binlog_end
 from kingbus_node.util.addresses import Address
 
@@ -66,7 +67,7 @@ _GTID_PURGED: Final = re.compile(rb"^SET @@GLOBAL.GTID_PURGED=(?:/\*!80000 '\+'\
 
 
 class Dump:
-    """A dump of a whole server, which starts on entering the context. Raises ProvisionError, SourceError, OSError."""
+    """A dump of a whole server, which starts on entering the context. Raises OperationError, ServerError, OSError."""
 
     def __init__(self, login: Login, address: Address, *, by_position: bool = False) -> None:
         """Check the server, the account and the tool. This locks nothing. `by_position`: GTIDs will not do."""
@@ -92,7 +93,7 @@ class Dump:
                 if not (problem := self._start(connection)):
                     return self
                 time.sleep(_RETRY_DELAY)
-        raise ProvisionError(f"{self._address} {problem}")
+        raise OperationError(f"{self._address} {problem}")
 
     def __exit__(self, *_: object) -> None:
         self._running.close()
@@ -107,17 +108,17 @@ class Dump:
                 return
             changes = unversioned_changes(self._unversioned, read_unversioned(connection))
         if changes:
-            raise ProvisionError(
+            raise OperationError(
                 f"the dump of {self._address} may not match its {'position' if self._by_position else 'GTIDs'}, "
                 f"because meanwhile {changes[0]}. Try again"
                 + ", or use a replica whose replication is stopped"
                 * (not self._by_position)
             )
 
-    def _read_position(self, connection: SourceConnection) -> FilePosition | None:
+    def _read_position(self, connection: ServerConnection) -> FilePosition | None:
         return binlog_end(connection) if self._by_position else None
 
-    def _has_moved(self, connection: SourceConnection) -> bool:
+    def _has_moved(self, connection: ServerConnection) -> bool:
         """Return whether the server has committed anything since the snapshot."""
         gtids = read_gtids(connection, self.server.flavor)
         return gtids != self.gtids or self._read_position(connection) != self.position
@@ -128,7 +129,7 @@ class Dump:
             tail = (tail + chunk[-100:])[-100:]
             yield chunk
         if _LAST_LINE not in tail:
-            raise ProvisionError(f"{self._name} exited with 0, but its output is cut off")
+            raise OperationError(f"{self._name} exited with 0, but its output is cut off")
 
     def _ending(self, size: int) -> Iterator[bytes]:
         """Yield the corrections of FLOAT values, the triggers, and the lines that a reader expects at the end."""
@@ -148,12 +149,12 @@ class Dump:
         process = self._login.start(self._program, self._address, [*_ALWAYS, *options], stdout=subprocess.PIPE)
         return ToolOutput(self._name, process)
 
-    def _connect(self) -> SourceConnection:
+    def _connect(self) -> ServerConnection:
         connection = self._login.connect(self._address)
         connection.set_timeout(_QUERY_TIMEOUT)
         return connection
 
-    def _start(self, connection: SourceConnection) -> str:
+    def _start(self, connection: ServerConnection) -> str:
         """Start the tool while commits are blocked. Return '', or a problem that may pass."""
         _block_commits(connection)
         self.gtids: ExecutedSet = read_gtids(connection, self.server.flavor)
@@ -180,7 +181,7 @@ class Dump:
             self._running = stack.pop_all()
         return ""
 
-    def _options(self, connection: SourceConnection) -> list[str]:
+    def _options(self, connection: ServerConnection) -> list[str]:
         server, tool = self.server, self._program.version
         has_binlog = connection.query("SELECT @@log_bin")[0][0] == "1"
         if server.flavor is Flavor.MYSQL:
@@ -205,7 +206,7 @@ class Dump:
         if self.server.flavor is Flavor.MYSQL and not self._by_position:
             found = _GTID_PURGED.search(head.partition(_FIRST_DATABASE)[0])
             if GtidSet.parse(found[1].decode(errors="replace") if found else "") != self.gtids:
-                raise ProvisionError(
+                raise OperationError(
                     f"{self._program.path} does not begin the dump with the GTIDs of its snapshot. Put the mysqldump "
                     "of MySQL 8.0 or later first in PATH"
                 )
@@ -215,14 +216,14 @@ def _find_program(server: DumpSource) -> ClientProgram:
     is_mariadb = server.flavor is Flavor.MARIADB
     program = ClientProgram.find(*["mariadb-dump"] * is_mariadb, "mysqldump")
     if program.flavor is not server.flavor or program.version < min(server.series, _NEW_SYNTAX):
-        raise ProvisionError(
+        raise OperationError(
             f"{program.path} is from {program.flavor} {'.'.join(map(str, program.version))}, and cannot dump a server "
             f"of version {server.version}. Put that server's client programs first in PATH"
         )
     return program
 
 
-def _begin_snapshot(connection: SourceConnection, flavor: Flavor) -> None:
+def _begin_snapshot(connection: ServerConnection, flavor: Flavor) -> None:
     """Start a transaction that lasts as long as a dump may, and whose queries the server's settings do not limit."""
     time_limit = "max_statement_time" if flavor is Flavor.MARIADB else "max_execution_time"
     connection.query(
@@ -244,13 +245,13 @@ def _in_chunks(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
         yield bytes(buffer)
 
 
-def _block_commits(connection: SourceConnection) -> None:
+def _block_commits(connection: ServerConnection) -> None:
     try:
         connection.query("FLUSH LOCAL TABLES WITH READ LOCK")
     except QueryError as error:
         if error.code != ER.LOCK_WAIT_TIMEOUT:
             raise
-        raise ProvisionError(
+        raise OperationError(
             f"a long statement on {connection.endpoint} kept the dump from starting for {_LOCK_WAIT} s. Try again "
             "when it has ended (see SHOW PROCESSLIST), or use a replica"
         ) from error

@@ -13,7 +13,7 @@ from typing import Final, Self
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
-from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util.zstd import zstd
 
 _CHUNK: Final = 4 << 20  # also how much of each end is searched: the GTIDs are near one of them
@@ -40,7 +40,7 @@ class DumpFile:
 
     @classmethod
     def inspect(cls, path: Path, flavor: Flavor, tick: Callable[[], None]) -> Self:
-        """Read the whole file, calling `tick` often. Raises ProvisionError unless it is complete and has its GTIDs."""
+        """Read the whole file, calling `tick` often. Raises OperationError unless it is complete and has its GTIDs."""
         head, tail, size = b"", b"", 0
         has_accounts = False
         for chunk in _read(path):
@@ -62,7 +62,7 @@ class DumpFile:
             raise _refusal(path, f"has invalid GTIDs: {error}") from error
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the SQL. It is whole only if this ends without a ProvisionError."""
+        """Yield the SQL. It is whole only if this ends without a OperationError."""
         size = 0
         for chunk in _read(self.path):
             size += len(chunk)
@@ -84,5 +84,5 @@ def _read(path: Path) -> Iterator[bytes]:
         raise _refusal(path, f"cannot be read to its end: {error}") from error
 
 
-def _refusal(path: Path, problem: str) -> ProvisionError:
-    return ProvisionError(f"{path} {problem}", Reason.BACKUP)
+def _refusal(path: Path, problem: str) -> OperationError:
+    return OperationError(f"{path} {problem}", Reason.BACKUP)

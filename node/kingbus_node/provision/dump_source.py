@@ -13,11 +13,10 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.failover.server.channel import quote_name
-from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dialect import quote_name, version_number
 from kingbus_node.provision.floats import SYSTEM_SCHEMAS, read_float_tables
-from kingbus_node.source.checks import flavor_of, version_number
-from kingbus_node.source.connection import SourceConnection
 
 _FILTER: Final = re.compile(r"Replicate_(Wild_)?(Do|Ignore|Rewrite)_(DB|Table|Domain_Ids)")
 _GLOBAL_GRANT: Final = re.compile(r"GRANT ([A-Z_ ,]+) ON \*\.\* TO ")
@@ -46,12 +45,12 @@ class DumpSource:
     is_replica: bool
 
 
-def inspect_dump_source(connection: SourceConnection, *, by_position: bool = False) -> DumpSource:
-    """Raise ProvisionError if the server's GTIDs, or its binlog position, do not say what data it has. Raises
-    SourceError.
+def inspect_dump_source(connection: ServerConnection, *, by_position: bool = False) -> DumpSource:
+    """Raise OperationError if the server's GTIDs, or its binlog position, do not say what data it has. Raises
+    ServerError.
     """
     where = connection.endpoint
-    flavor, version = flavor_of(str(connection.query("SELECT VERSION()")[0][0]))
+    flavor, version = connection.dialect.flavor, connection.dialect.version_text
     series = version_number(version)
     if flavor is Flavor.MARIADB:
         identity, mode = connection.query("SELECT @@server_id, 'ON'")[0]
@@ -60,17 +59,17 @@ def inspect_dump_source(connection: SourceConnection, *, by_position: bool = Fal
         identity, mode = connection.query("SELECT @@server_uuid, @@GLOBAL.gtid_mode")[0]
         channels = connection.table("SHOW REPLICA STATUS" if series >= (8, 0, 22) else "SHOW SLAVE STATUS")
     if mode != "ON" and not by_position:
-        raise ProvisionError(f"{where} has gtid_mode={mode}, so a copy of it has no position. Use another server")
+        raise OperationError(f"{where} has gtid_mode={mode}, so a copy of it has no position. Use another server")
     if filters := sorted({name for row in channels for name in row if row[name] and _FILTER.fullmatch(name)}):
-        raise ProvisionError(
+        raise OperationError(
             f"{where} has replication filters ({', '.join(filters)}), so it lacks changes that its GTIDs claim. "
             "Use another server"
         )
     return DumpSource(flavor, version, series[:2], str(identity), bool(channels))
 
 
-def read_gtids(connection: SourceConnection, flavor: Flavor) -> ExecutedSet:
-    """Return the GTIDs of the server's data; on MariaDB, a position. Raises SourceError."""
+def read_gtids(connection: ServerConnection, flavor: Flavor) -> ExecutedSet:
+    """Return the GTIDs of the server's data; on MariaDB, a position. Raises ServerError."""
     if flavor is Flavor.MYSQL:
         return GtidSet.parse(str(connection.query("SELECT @@GLOBAL.gtid_executed")[0][0]))
     logged, applied, channels = (
@@ -87,27 +86,27 @@ def read_gtids(connection: SourceConnection, flavor: Flavor) -> ExecutedSet:
     return MariadbState(position.values())
 
 
-def check_privileges(connection: SourceConnection) -> None:
-    """Raise ProvisionError unless the account can see every object. Raises SourceError."""
+def check_privileges(connection: ServerConnection) -> None:
+    """Raise OperationError unless the account can see every object. Raises ServerError."""
     lines = [str(row[0]) for row in connection.query("SHOW GRANTS")]  # never shown: MariaDB's have password hashes
     granted = {name for line in lines if (found := _GLOBAL_GRANT.match(line)) for name in found[1].split(", ")}
     missing = [] if "ALL PRIVILEGES" in granted else [name for name in _PRIVILEGES if name not in granted]
     revoked = {name for line in lines if line.startswith("REVOKE ") for name in line[7:].split(" ON ")[0].split(", ")}
     if missing := missing or [name for name in _PRIVILEGES if name in revoked]:
-        raise ProvisionError(
+        raise OperationError(
             f"the account lacks {', '.join(missing)} on some or all databases of {connection.endpoint}, so the dump "
             "would be incomplete. Grant that ON *.*"
         )
 
 
-def has_prepared_xa(connection: SourceConnection) -> bool:
-    """Return whether an XA transaction is prepared. Raises SourceError."""
+def has_prepared_xa(connection: ServerConnection) -> bool:
+    """Return whether an XA transaction is prepared. Raises ServerError."""
     return bool(connection.query("XA RECOVER /*!50705 CONVERT XID */"))  # MySQL would send binary ids as text
 
 
-def inexact_column_warnings(connection: SourceConnection, *, foreign: bool = False) -> list[str]:
+def inexact_column_warnings(connection: ServerConnection, *, foreign: bool = False) -> list[str]:
     """Return a warning for each kind of column that the server has and a dump changes. A `foreign` dump is one that
-    Kingbus did not take. Raises SourceError.
+    Kingbus did not take. Raises ServerError.
     """
     rounded = [table for table in read_float_tables(connection) if foreign or not table.key]
     enums = connection.query(
@@ -128,15 +127,15 @@ def inexact_column_warnings(connection: SourceConnection, *, foreign: bool = Fal
     ]
 
 
-def schemas_with_triggers(connection: SourceConnection) -> list[str]:
-    """Return the databases, other than the server's own, that have a trigger. Raises SourceError."""
+def schemas_with_triggers(connection: ServerConnection) -> list[str]:
+    """Return the databases, other than the server's own, that have a trigger. Raises ServerError."""
     query = f"SELECT TRIGGER_SCHEMA FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA NOT IN ({SYSTEM_SCHEMAS})"
     return sorted({str(name) for (name,) in connection.query(query)})
 
 
-def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:
+def read_unversioned(connection: ServerConnection) -> Mapping[str, object]:
     """Return values that change with anything that a transaction's snapshot does not cover: definitions, and tables
-    outside InnoDB. Each key describes its change. Raises SourceError.
+    outside InnoDB. Each key describes its change. Raises ServerError.
     """
     connection.query("/*!80003 SET SESSION information_schema_stats_expiry = 0 */ /*M! DO 0 */")
     found: dict[str, object] = {

@@ -10,13 +10,13 @@ from enum import StrEnum, auto
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.dbserver.dba.login import ClientProgram
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import Settings, set_statements
 from kingbus_node.provision import journal
 from kingbus_node.provision.accounts import account_warnings
 from kingbus_node.provision.journal import Journal
 from kingbus_node.provision.load import SET_BY_DUMPS, load_dump
-from kingbus_node.provision.login import ClientProgram
-from kingbus_node.provision.session import Session
-from kingbus_node.provision.settings import Settings, set_statements
 
 _LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
 
@@ -54,7 +54,7 @@ class SqlDump:
     version: tuple[int, ...]  # of the server whose system tables it has; () if none
 
 
-def change_settings(session: Session, record: FillJournal, wanted: Settings) -> None:
+def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) -> None:
     """Write the journal, and change the settings. The event scheduler is turned off, and is not changed back."""
     variables, wanted = session.variables(), dict(wanted)
     changed = [*wanted, *(SET_BY_DUMPS if record.phase is Phase.LOADING else ())]
@@ -71,7 +71,7 @@ def change_settings(session: Session, record: FillJournal, wanted: Settings) -> 
     session.assume(first | wanted)
 
 
-def change_back(session: Session, originals: Settings, save: str, *last: str) -> None:
+def change_back(session: DbaSession, originals: Settings, save: str, *last: str) -> None:
     """Restore the settings, in one batch with `save`, which updates or deletes the journal, and with `last`."""
     variables, originals = session.variables(), dict(originals)
     after: Settings = {name: originals.pop(name) for name in (_LAST, "server_id") if name in originals}
@@ -80,7 +80,11 @@ def change_back(session: Session, originals: Settings, save: str, *last: str) ->
 
 
 def replace_data(
-    session: Session, client: ClientProgram, dump: SqlDump, gtids: Callable[[], ExecutedSet | str], record: FillJournal
+    session: DbaSession,
+    client: ClientProgram,
+    dump: SqlDump,
+    gtids: Callable[[], ExecutedSet | str],
+    record: FillJournal,
 ) -> None:
     """Empty a server that does not replicate, load the dump, and then give the server the `gtids`."""
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
-from kingbus_node.failover.server.channel import quote_name
-from kingbus_node.source.connection import SourceConnection
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dialect import quote_name
 
 SYSTEM_SCHEMAS: Final = "'information_schema', 'performance_schema', 'sys', 'mysql', 'ndbinfo'"
 _IS_ROUNDED: Final = "DATA_TYPE = 'float' AND NUMERIC_SCALE IS NULL AND COALESCE(GENERATION_EXPRESSION, '') = ''"
@@ -39,8 +39,8 @@ class FloatTable:
     self_updating: Sequence[str]  # columns with ON UPDATE CURRENT_TIMESTAMP
 
 
-def read_float_tables(connection: SourceConnection) -> list[FloatTable]:
-    """Return the tables whose values a dump tool rounds. Raises SourceError."""
+def read_float_tables(connection: ServerConnection) -> list[FloatTable]:
+    """Return the tables whose values a dump tool rounds. Raises ServerError."""
     names = connection.query(
         "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS "
         f"WHERE {_IS_ROUNDED} AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS})"
@@ -49,7 +49,7 @@ def read_float_tables(connection: SourceConnection) -> list[FloatTable]:
     return [table for table in found if table is not None]
 
 
-def _read_table(connection: SourceConnection, schema: str, name: str) -> FloatTable | None:
+def _read_table(connection: ServerConnection, schema: str, name: str) -> FloatTable | None:
     table = f"TABLE_SCHEMA = _utf8mb4 X'{schema.encode().hex()}' AND TABLE_NAME = _utf8mb4 X'{name.encode().hex()}'"
     kinds = connection.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {table}")
     if not kinds or kinds[0][0] == "VIEW":
@@ -81,8 +81,8 @@ def _literal(column: str, kind: str, charset: str | None) -> _Literal:
     return _Literal(f"HEX({column})", f"_{charset or 'binary'} X'{{}}'")
 
 
-def corrections(snapshot: SourceConnection, tables: Sequence[FloatTable], *, can_cast: bool) -> Iterator[bytes]:
-    """Yield SQL for a client program, to run after the dump's rows and before its triggers. Raises SourceError.
+def corrections(snapshot: ServerConnection, tables: Sequence[FloatTable], *, can_cast: bool) -> Iterator[bytes]:
+    """Yield SQL for a client program, to run after the dump's rows and before its triggers. Raises ServerError.
 
     `snapshot` is in the time zone +00:00. Without `can_cast` (to FLOAT), rows that need no correction get one too.
     """
@@ -97,7 +97,7 @@ def corrections(snapshot: SourceConnection, tables: Sequence[FloatTable], *, can
     yield b"DELIMITER ;\n"
 
 
-def _updates(snapshot: SourceConnection, table: FloatTable, can_cast: bool) -> Iterator[str]:
+def _updates(snapshot: ServerConnection, table: FloatTable, can_cast: bool) -> Iterator[str]:
     name, floats = f"{quote_name(table.schema)}.{quote_name(table.name)}", list(map(quote_name, table.floats))
     loaded = "CAST(CONCAT({0}) AS FLOAT)" if can_cast else "CONCAT({0})"
     selected = [*(f"IFNULL({column} + 0e0, 'NULL')" for column in floats), *(k.selected for k in table.key.values())]

@@ -9,9 +9,10 @@ from typing import Final
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition, Position
-from kingbus_node.provision.channel import Channel, ChannelStatus
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.channels import ChannelStatus
 from kingbus_node.store.state import LogState
 
 _POLL_INTERVAL: Final = 0.2
@@ -51,12 +52,12 @@ def has_reached(position: Position, goal: Position) -> bool:
 class Follower(ABC):
     """The wait for one channel. Subclasses know the other end of it."""
 
-    def __init__(self, session: Session, channel: Channel) -> None:
+    def __init__(self, session: DbaSession, channel: ReplicaChannel) -> None:
         self._session, self._channel = session, channel
 
     def wait(self, goal: Position, *, receiver_ends: bool = False, connected: bool = False) -> None:
         """Wait until the server has applied `goal`. With `receiver_ends`, the receiver stops by itself once it has
-        that. With `connected`, also wait until the channel is working. Raises ProvisionError and SourceError.
+        that. With `connected`, also wait until the channel is working. Raises OperationError and ServerError.
         """
         changed, seen = time.monotonic(), None
         while True:
@@ -70,11 +71,13 @@ class Follower(ABC):
             if (status.received, position) != seen:
                 changed, seen = time.monotonic(), (status.received, position)
             idle = time.monotonic() - changed
-            if status.connecting:
+            if status.receiving and not status.connected:
                 self._check_connecting(status, idle)
-            if idle > _STALL_TIMEOUT and (status.connecting or status.received == status.applied):
+            if idle > _STALL_TIMEOUT and (
+                (status.receiving and not status.connected) or status.received == status.applied
+            ):
                 cause = self._sender_error() or status.receiver_error[1] or "it is behind, but receives nothing"
-                raise ProvisionError(
+                raise OperationError(
                     f"replication on {self._session.address} has stood still for {idle:.0f} s: {cause}",
                     Reason.REPLICATION,
                 )
@@ -90,7 +93,7 @@ class Follower(ABC):
 
     @abstractmethod
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
-        """Raise ProvisionError to give up on a server that has had no connection, and no work, for `idle` seconds."""
+        """Raise OperationError to give up on a server that has had no connection, and no work, for `idle` seconds."""
 
     @abstractmethod
     def _report(self, status: ChannelStatus, position: Position) -> None:
@@ -102,7 +105,7 @@ class Follower(ABC):
     def _advice(self, code: int) -> str | None:
         return _ADVICE.get(code)
 
-    def _failure(self, status: ChannelStatus | None, position: Position) -> ProvisionError:
+    def _failure(self, status: ChannelStatus | None, position: Position) -> OperationError:
         code, error = (0, "") if status is None else max(status.applier_error, status.receiver_error, key=_is_error)
         if status is not None and code == status.applier_error[0] and not self._session.is_mariadb:
             error = self._worker_error() or error
@@ -112,7 +115,7 @@ class Follower(ABC):
             self._sender_error(),
             self._advice(code),
         )
-        return ProvisionError(". ".join(filter(None, parts)), Reason.REPLICATION)
+        return OperationError(". ".join(filter(None, parts)), Reason.REPLICATION)
 
     def _worker_error(self) -> str:
         """Return the error of one of MySQL's parallel workers: SHOW REPLICA STATUS only refers to it."""

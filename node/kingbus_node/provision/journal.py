@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, Self
 
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.status import JOURNAL_SCHEMA
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.managed.status import JOURNAL_SCHEMA
 from kingbus_node.util.typed_json import encode
 
 _TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
@@ -46,10 +46,10 @@ class Journal:
     command: Command = Command.RESTORE
 
     @classmethod
-    def read(cls, session: Session, command: Command) -> Self | None:
-        """Return the server's record, if it has one. Raises SourceError, and ProvisionError for another command's."""
+    def read(cls, session: DbaSession, command: Command) -> Self | None:
+        """Return the server's record, if it has one. Raises ServerError, and OperationError for another command's."""
         if (other := unfinished_command(session)) not in (None, command):
-            raise ProvisionError(
+            raise OperationError(
                 f"`kingbus {other}` has not finished on {session.address}. Run that command again", Reason.UNFINISHED
             )
         values = _read(session)
@@ -65,8 +65,8 @@ class Journal:
         return f"REPLACE INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})"
 
 
-def unfinished_command(session: Session) -> Command | None:
-    """Return the command that has begun to change the server, and not finished. Raises SourceError, ProvisionError."""
+def unfinished_command(session: DbaSession) -> Command | None:
+    """Return the command that has begun to change the server, and not finished. Raises ServerError, OperationError."""
     values = _read(session)
     return restart_mark(session) if values is None else Command(values["command"])
 
@@ -78,8 +78,8 @@ def mark_restart(command: Command) -> tuple[str, ...]:
     return (f"SET PERSIST_ONLY {_MARK} = {quote(f'kingbus {command}')}", "SET PERSIST_ONLY skip_replica_start = ON")
 
 
-def restart_mark(session: Session) -> Command | None:
-    """Return the command that `mark_restart` has recorded, until `UNMARK_RESTART`. Raises SourceError."""
+def restart_mark(session: DbaSession) -> Command | None:
+    """Return the command that `mark_restart` has recorded, until `UNMARK_RESTART`. Raises ServerError."""
     if session.is_mariadb or session.version < (8,):
         return None
     query = f"SELECT VARIABLE_VALUE FROM performance_schema.persisted_variables WHERE VARIABLE_NAME = '{_MARK}'"
@@ -87,7 +87,7 @@ def restart_mark(session: Session) -> Command | None:
     return next((command for command in Command if mark == f"kingbus {command}"), None)
 
 
-def _read(session: Session) -> dict[str, Any] | None:
+def _read(session: DbaSession) -> dict[str, Any] | None:
     text = session.has_table(_TABLE) and session.value(f"SELECT json FROM {_TABLE}")
     if not text:
         return None
@@ -98,5 +98,5 @@ def _read(session: Session) -> dict[str, Any] | None:
         raise _unreadable(session) from error
 
 
-def _unreadable(session: Session) -> ProvisionError:
-    return ProvisionError(f"cannot read {_TABLE} on {session.address}. Use a new server", Reason.UNFINISHED)
+def _unreadable(session: DbaSession) -> OperationError:
+    return OperationError(f"cannot read {_TABLE} on {session.address}. Use a new server", Reason.UNFINISHED)

@@ -11,11 +11,11 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from kingbus_node.failover.server.status import PROVISION_LOCK
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import ClientProgram
-from kingbus_node.provision.session import LOCK_WAIT_TIMEOUT, Session
-from kingbus_node.source.connection import QueryError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import ClientProgram
+from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.managed.status import PROVISION_LOCK
 
 SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", "slow_query_log")
 """Global variables that a dump changes, and changes back only at its end."""
@@ -34,12 +34,12 @@ _POLL_INTERVAL: Final = 0.2
 _ERROR_BYTES: Final = 1000
 
 
-def find_client(session: Session) -> ClientProgram:
-    """Return the client program for this server. Raises ProvisionError."""
+def find_client(session: DbaSession) -> ClientProgram:
+    """Return the client program for this server. Raises OperationError."""
     return ClientProgram.find(*(("mariadb", "mysql") if session.is_mariadb else ("mysql",)))
 
 
-def end_earlier_load(session: Session, tick: Callable[[], None]) -> None:
+def end_earlier_load(session: DbaSession, tick: Callable[[], None]) -> None:
     """End a load that a killed command has left running, and wait until its last statement is undone."""
     while holder := session.value(f"SELECT IS_USED_LOCK('{LOAD_LOCK}')"):
         with contextlib.suppress(QueryError):  # it has just ended
@@ -49,10 +49,14 @@ def end_earlier_load(session: Session, tick: Callable[[], None]) -> None:
 
 
 def load_dump(
-    session: Session, client: ClientProgram, chunks: Iterable[bytes], taken: float | None, tick: Callable[[int], None]
+    session: DbaSession,
+    client: ClientProgram,
+    chunks: Iterable[bytes],
+    taken: float | None,
+    tick: Callable[[int], None],
 ) -> None:
     """Load a dump outside the binlog; the caller then sets its GTIDs. `session` must hold its lock. Raises
-    ProvisionError, and what `chunks` raises.
+    OperationError, and what `chunks` raises.
 
     `taken`: the dump's Unix time, if known. Without it, the server drops the scheduled events that have expired since.
     `tick` is called often, with the number of bytes sent, and may raise an exception to end the load.
@@ -79,7 +83,7 @@ def load_dump(
             error = next((line for line in reversed(lines) if line.startswith("ERROR")), lines[-1])
             if error.startswith(_NO_TABLESPACE):
                 error += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
-            raise ProvisionError(f"{client.path} could not load the dump into {session.address}: {error}", Reason.LOAD)
+            raise OperationError(f"{client.path} could not load the dump into {session.address}: {error}", Reason.LOAD)
 
 
 def _without_gtids(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -4,31 +4,31 @@ from __future__ import annotations
 
 from typing import Final
 
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.provision.session import Session
-from kingbus_node.provision.settings import run_while_read_only
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.dialect import quote
 
 _SEMI_SYNC: Final = {"rpl_semi_sync_source": "semisync_source.so", "rpl_semi_sync_master": "semisync_master.so"}
 """The source's side of semi-sync, under its name since 8.0.26 and its older one. They exclude each other."""
 
 
-def loaded_plugins(session: Session) -> set[str]:
+def loaded_plugins(session: DbaSession) -> set[str]:
     query = "SELECT PLUGIN_NAME FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'"
     return {str(name) for (name,) in session.connection.query(query)}
 
 
-def install_plugin(session: Session, name: str, library: str) -> None:
+def install_plugin(session: DbaSession, name: str, library: str) -> None:
     """Load a plugin, even if the server is read-only, or a dump has registered the plugin without loading it."""
     unregister = f"DELETE FROM mysql.plugin WHERE name = {quote(name)}"
     run_while_read_only(session, unregister, f"INSTALL PLUGIN {name} SONAME {quote(library)}")
 
 
-def semi_sync_plugin(session: Session) -> str | None:
+def semi_sync_plugin(session: DbaSession) -> str | None:
     """Return the name under which the server has loaded the source's side of semi-sync, if it has."""
     return next(iter(loaded_plugins(session).intersection(_SEMI_SYNC)), None)
 
 
-def settle_semi_sync(session: Session, loaded: str | None, *, is_needed: bool) -> None:
+def settle_semi_sync(session: DbaSession, loaded: str | None, *, is_needed: bool) -> None:
     """Make a copied mysql.plugin name the semi-sync plugin that the server has `loaded`. If it has none, load the one
     that is named there, or that `is_needed`.
     """

@@ -8,7 +8,18 @@ from dataclasses import replace
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.failover.server.events import list_events, set_status
+from kingbus_node.dbserver.dba.channel import ReplicaChannel, remove_channels
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import FLUSH_PRIVILEGES, DbaSession
+from kingbus_node.dbserver.dba.settings import (
+    change,
+    exact_settings,
+    loading_settings,
+    missing_options,
+    run_while_read_only,
+)
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.events import list_events, set_status
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import (
     ReplicationAccount,
@@ -19,12 +30,10 @@ from kingbus_node.provision.attach import (
     replicates_from,
     stop_writes,
 )
-from kingbus_node.provision.channel import Channel, remove_channels
 from kingbus_node.provision.clone import CloneFailedError, clone
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.donor import StreamedDump
 from kingbus_node.provision.dump_source import inexact_column_warnings
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
 from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.journal import Command
@@ -32,22 +41,13 @@ from kingbus_node.provision.load import end_earlier_load, find_client
 from kingbus_node.provision.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.provision.replica_plan import Method, Origin, ReplicaPlan, plan_replica
 from kingbus_node.provision.resume import resume_position, set_position
-from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
-from kingbus_node.provision.settings import (
-    change,
-    exact_settings,
-    loading_settings,
-    missing_options,
-    run_while_read_only,
-)
-from kingbus_node.source.errors import SourceError
 from kingbus_node.store.source_variables import stored_variables
 
 
 class NewReplica:
-    """One server on its way to being a replica. Methods raise ProvisionError, SourceError, StoreError and OSError."""
+    """One server on its way to being a replica. Methods raise OperationError, ServerError, StoreError and OSError."""
 
-    def __init__(self, session: Session, cluster: ClusterView, origin: Origin) -> None:
+    def __init__(self, session: DbaSession, cluster: ClusterView, origin: Origin) -> None:
         self._session, self._cluster, self._origin = session, cluster, origin
         self._observer = session.observer
         self._source_variables = stored_variables(cluster.state.metadata)
@@ -60,7 +60,7 @@ class NewReplica:
         if journal.unfinished_command(session) is None and replicates_from(session, cluster):
             if filtered := cluster.find_filtered(session):
                 remedy = "To make it a full replica, empty it first"
-                raise ProvisionError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
+                raise OperationError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
             catch_up(session, cluster)
             return False
         plan = self._fill(Command.ADD, lambda: None)
@@ -113,25 +113,25 @@ class NewReplica:
         if not plan.record.position:
             return None
         if plan.dump is None:
-            channel = Channel(session, default=True)
+            channel = ReplicaChannel(session, default=True)
             channel.stop()
             at, problem = resume_position(session, channel, plan.record), "has not stopped at one position"
         else:
             is_written = not session.dry_run and session.anonymous_binlog()
             at, problem = None if is_written else _copy_position(plan), "was written to by a client"
         if at is None:
-            raise ProvisionError(
+            raise OperationError(
                 f"{session.address} {problem}. Run this again, to copy the data once more", Reason.POSITION
             )
         return at
 
     @contextlib.contextmanager
     def _final_accounts(self) -> Iterator[None]:
-        """After the block, give up the privileges that `Session.activate_accounts` has kept."""
+        """After the block, give up the privileges that `DbaSession.activate_accounts` has kept."""
         try:
             yield
         except BaseException:
-            with contextlib.suppress(SourceError):
+            with contextlib.suppress(ServerError):
                 self._session.run(FLUSH_PRIVILEGES)
             raise
         self._session.run(FLUSH_PRIVILEGES)
@@ -167,7 +167,7 @@ class NewReplica:
             donor.reconnect(donor.login)  # it may have been idle for too long
             return replace(plan, dump=StreamedDump(donor, self._cluster), why_not_clone=str(error))
         if not session.dry_run and not has_reached(session.position(), plan.position):
-            raise ProvisionError(
+            raise OperationError(
                 f"{session.address} has restarted without the data of {donor.address}. See its error log, and check "
                 "that the address means the same server on its host",
                 Reason.LOAD,
@@ -197,7 +197,7 @@ class NewReplica:
             self._forget_filtered()
             record.phase = Phase.REPLAYING
         except BaseException:
-            with contextlib.suppress(SourceError):  # the next run will do it
+            with contextlib.suppress(ServerError):  # the next run will do it
                 self._change_back(record)
             raise
         self._change_back(record)
@@ -233,8 +233,8 @@ class NewReplica:
         if session.dry_run:
             self._observer.note(f"For each event that is enabled in the copy: ALTER DEFINER = … EVENT … {status}.")
             return
-        for event in list_events(session.statements, "STATUS = 'ENABLED'"):
-            set_status(session.statements, event, status)
+        for event in list_events(session.executor, "STATUS = 'ENABLED'"):
+            set_status(session.executor, event, status)
 
 
 def _copy_position(plan: ReplicaPlan) -> FilePosition | None:

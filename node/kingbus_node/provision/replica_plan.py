@@ -13,21 +13,21 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, gtids_beyond
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.channel import ReplicaChannel, configured_filters
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.dba.settings import check_fixed_settings
 from kingbus_node.provision.backups import choose_backup, unusable
-from kingbus_node.provision.channel import Channel, configured_filters
 from kingbus_node.provision.clone import clone_obstacle
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.donor import StreamedDump, check_donor
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import FillJournal, Phase, SqlDump
 from kingbus_node.provision.journal import Command, restart_mark, unfinished_command
 from kingbus_node.provision.load import find_client
-from kingbus_node.provision.login import Login
 from kingbus_node.provision.resume import resume_position
 from kingbus_node.provision.roles import Use, refuse_if_in_use
 from kingbus_node.provision.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
-from kingbus_node.provision.session import Session, first_login
-from kingbus_node.provision.settings import check_fixed_settings
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
 
@@ -61,16 +61,16 @@ class ReplicaPlan:
     record: FillJournal  # with which this run begins
     position: ExecutedSet  # the least that the copy has
     dump: SqlDump | StreamedDump | None = None
-    donor: Session | None = None
+    donor: DbaSession | None = None
     clones: bool = False
     why_not_clone: str = ""
     at: FilePosition | None = None  # the least position of a new copy, if GTIDs will not do
 
 
 def plan_replica(
-    session: Session, cluster: ClusterView, origin: Origin, command: Command, stack: contextlib.ExitStack
+    session: DbaSession, cluster: ClusterView, origin: Origin, command: Command, stack: contextlib.ExitStack
 ) -> ReplicaPlan:
-    """Return the plan. `stack` closes its donor. Raises ProvisionError, SourceError and StoreError."""
+    """Return the plan. `stack` closes its donor. Raises OperationError, ServerError and StoreError."""
     variables, record = session.variables(), _read_record(session, command)
     is_new = record is None and command is Command.ADD
     _check_server(session, variables, cluster, command, is_new=is_new)
@@ -88,7 +88,7 @@ def plan_replica(
         find_client(session)
         return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=FilePosition.match(backup.position))
     with first_login():
-        donor = stack.enter_context(contextlib.closing(Session(origin.login, origin.donor, session.observer)))
+        donor = stack.enter_context(contextlib.closing(DbaSession(origin.login, origin.donor, session.observer)))
     position, at = check_donor(donor, session, cluster)
     record = next_record(str(origin.donor))
     obstacle = ""
@@ -97,14 +97,14 @@ def plan_replica(
     if origin.method is not Method.DUMP and not obstacle:
         return ReplicaPlan(record, position, donor=donor, clones=True)
     if origin.method is Method.CLONE:
-        raise ProvisionError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
+        raise OperationError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
     find_client(session)
     why_not_clone = "" if session.is_mariadb else obstacle  # nobody expects a clone of MariaDB
     streamed = StreamedDump(donor, cluster, by_position=at is not None)
     return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
 
 
-def _read_record(session: Session, command: Command) -> FillJournal | None:
+def _read_record(session: DbaSession, command: Command) -> FillJournal | None:
     """Return the record of the command's earlier run. A rebuild discards the work of any other command."""
     if command is Command.REBUILD and unfinished_command(session) is not command:
         return None
@@ -117,14 +117,14 @@ def _read_record(session: Session, command: Command) -> FillJournal | None:
 
 
 def _check_server(
-    session: Session, variables: dict[str, str], cluster: ClusterView, command: Command, *, is_new: bool
+    session: DbaSession, variables: dict[str, str], cluster: ClusterView, command: Command, *, is_new: bool
 ) -> None:
     """Refuse a server that must not be filled, or could not replicate. Only one that `is_new` must be empty."""
     name = session.address
     if session.flavor is not cluster.flavor:
-        raise ProvisionError(f"{name} runs {session.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+        raise OperationError(f"{name} runs {session.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
     if not session.is_mariadb and session.version < (5, 7):
-        raise ProvisionError(f"{name} is older than MySQL 5.7. Use a newer server", Reason.SETTINGS)
+        raise OperationError(f"{name} is older than MySQL 5.7. Use a newer server", Reason.SETTINGS)
     refuse_source(session, variables, cluster)
     allowed = Use.FENCED if is_new else Use.FENCED | Use.REPLICA  # a candidate starts fenced
     if command is Command.REBUILD:
@@ -132,7 +132,7 @@ def _check_server(
     refuse_if_in_use(session, variables, [cluster.source], allowed)
     if is_new:
         if not session.is_empty():
-            raise ProvisionError(
+            raise OperationError(
                 f"{name} has data, in {', '.join(session.databases()[:3])}. Use an empty server, or for a former "
                 "source, `kingbus source rejoin`",
                 Reason.NOT_EMPTY,
@@ -140,17 +140,17 @@ def _check_server(
         refuse_taken_uuid(session, variables, cluster)
     check_fixed_settings(session, variables, stored_variables(cluster.state.metadata), cluster.state.timestamp)
     if filters := configured_filters(session, variables):
-        raise ProvisionError(
+        raise OperationError(
             f"{name} has the replication filters {', '.join(filters)}, so a part of its copy would go out of date. "
             "Remove them until this command has finished",
             Reason.SETTINGS,
         )
 
 
-def _can_continue(session: Session, cluster: ClusterView, origin: Origin, record: FillJournal) -> bool:
+def _can_continue(session: DbaSession, cluster: ClusterView, origin: Origin, record: FillJournal) -> bool:
     """Return whether the copy that an earlier run has made is whole, is the wanted one, and can still catch up."""
     wanted = origin.backup or (origin.donor and str(origin.donor))
-    at = resume_position(session, Channel(session, default=True), record)
+    at = resume_position(session, ReplicaChannel(session, default=True), record)
     return (
         record.phase is not Phase.LOADING
         and (not record.position or (at is not None and cluster.by_position))
@@ -161,7 +161,7 @@ def _can_continue(session: Session, cluster: ClusterView, origin: Origin, record
     )
 
 
-def _choose_backup(session: Session, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, Backup]:
+def _choose_backup(session: DbaSession, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, Backup]:
     state = cluster.state
     archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
 
@@ -180,7 +180,7 @@ def _choose_backup(session: Session, cluster: ClusterView, origin: Origin) -> tu
         elif not cluster.can_continue(backup.at_most, None if anchor is None else anchor.position):
             problem = "is older than the cluster's oldest binlog"
         if problem:
-            raise ProvisionError(f"backup {item.id} {problem}", Reason.BACKUP)
+            raise OperationError(f"backup {item.id} {problem}", Reason.BACKUP)
         return backup
 
     if_none = (

@@ -7,20 +7,20 @@ can leave half of a DDL statement or of a write to MyISAM. So it counts only on 
 from __future__ import annotations
 
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.failover.server.mysql import BOOT_TIME
-from kingbus_node.provision.channel import Channel
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.managed.mysql import BOOT_TIME
 from kingbus_node.provision.fill import FillJournal, Phase
-from kingbus_node.provision.session import Session
 
 
-def set_position(session: Session, record: FillJournal, position: FilePosition | None) -> None:
-    """Put the position of a new copy into `record`; None if it goes by GTID. Raises SourceError."""
+def set_position(session: DbaSession, record: FillJournal, position: FilePosition | None) -> None:
+    """Put the position of a new copy into `record`; None if it goes by GTID. Raises ServerError."""
     record.position, record.boot = ("", 0) if position is None else (str(position), _boot_time(session))
 
 
-def resume_position(session: Session, channel: Channel, record: FillJournal) -> FilePosition | None:
+def resume_position(session: DbaSession, channel: ReplicaChannel, record: FillJournal) -> FilePosition | None:
     """Return the position of the server's data, or None if it must be filled again. That is final only once the channel
-    has been stopped. Raises SourceError.
+    has been stopped. Raises ServerError.
     """
     if not record.position or record.phase is not Phase.REPLAYING or record.boot != _boot_time(session):
         return None
@@ -32,5 +32,5 @@ def resume_position(session: Session, channel: Channel, record: FillJournal) -> 
     return applied if workers is not None and (status.applying or all(map(applied.reaches, workers))) else None
 
 
-def _boot_time(session: Session) -> int:
+def _boot_time(session: DbaSession) -> int:
     return int(session.value(BOOT_TIME))

@@ -6,10 +6,10 @@ import socket
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Flag, auto
 
-from kingbus_node.failover.server.init_connect import is_fenced
-from kingbus_node.provision.channel import Channel
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.init_connect import is_fenced
 from kingbus_node.util.addresses import Address
 
 
@@ -24,25 +24,25 @@ class Use(Flag):
 
 
 def refuse_if_in_use(
-    session: Session, variables: Mapping[str, str], managed: Iterable[Address], allowed: Use | None = None
+    session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address], allowed: Use | None = None
 ) -> None:
-    """Raise ProvisionError for a source, a replica, a member of a group, or one of the cluster's `managed` servers,
+    """Raise OperationError for a source, a replica, a member of a group, or one of the cluster's `managed` servers,
     unless that is `allowed`.
     """
     for use, text in _uses(session, variables, managed):
         if allowed is None or use not in allowed:
-            raise ProvisionError(f"{session.address} {text}", Reason.IN_USE)
+            raise OperationError(f"{session.address} {text}", Reason.IN_USE)
 
 
-def _uses(session: Session, variables: Mapping[str, str], managed: Iterable[Address]) -> Iterator[tuple[Use, str]]:
+def _uses(session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address]) -> Iterator[tuple[Use, str]]:
     sessions = session.connection.table("SHOW PROCESSLIST")
     if readers := [f"{row['User']}@{row['Host']}" for row in sessions if str(row["Command"]).startswith("Binlog Dump")]:
         yield Use.SOURCE, f"is a live source: {readers[0]} is reading its binlog. Use a new server"
-    channel = Channel(session)
-    for row in channel.others():
-        source = f"{row['Master_Host']}:{row['Master_Port']}"
-        name = f" '{row['Connection_name']}'" if row.get("Connection_name") else ""
-        if (row["Slave_IO_Running"], row["Slave_SQL_Running"]) != ("No", "No"):
+    channel = ReplicaChannel(session)
+    for other in channel.others():
+        source = other.address
+        name = f" '{other.name}'" if other.name and session.is_mariadb else ""
+        if other.receiving or other.applying:
             yield Use.REPLICA, f"is a live replica of {source}. Use a new server"
         else:
             advice = f"Use a new server, or if this one is only a copy of a replica, run RESET {channel.replica}{name}"
@@ -59,7 +59,7 @@ def _uses(session: Session, variables: Mapping[str, str], managed: Iterable[Addr
         yield Use.FENCED, f"is fenced, like a source or candidate. {advice}"
 
 
-def is_group_member(session: Session, variables: Mapping[str, str]) -> bool:
+def is_group_member(session: DbaSession, variables: Mapping[str, str]) -> bool:
     """Return whether the server is in a Galera cluster or a replication group."""
     members = "SELECT 1 FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE'"
     has_group = bool(variables.get("group_replication_group_name"))

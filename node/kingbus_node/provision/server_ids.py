@@ -10,46 +10,46 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.session import Session
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 
 _FIRST_ID: Final = 1_000_000_000  # far from the ids that people choose
 
 
-def unique_server_id(session: Session, cluster: ClusterView) -> str:
+def unique_server_id(session: DbaSession, cluster: ClusterView) -> str:
     """Return a server_id that no server known to the cluster has. A dry run gets the same one as the real run."""
     taken = _taken_ids(cluster)
     start = _FIRST_ID + zlib.crc32(str(session.address).encode()) % _FIRST_ID
     return next(str(number) for number in itertools.count(start) if str(number) not in taken)
 
 
-def refuse_source(session: Session, variables: Mapping[str, str], cluster: ClusterView) -> None:
-    """Raise ProvisionError for the cluster's source, under any address, and for a server with its identity."""
+def refuse_source(session: DbaSession, variables: Mapping[str, str], cluster: ClusterView) -> None:
+    """Raise OperationError for the cluster's source, under any address, and for a server with its identity."""
     name = "server_id" if session.is_mariadb else "server_uuid"
     if variables[name].lower() == cluster.source_fact(name).lower():
         remedy = _new_id(session, cluster) if session.is_mariadb else "delete its auto.cnf and restart it"
-        raise ProvisionError(
+        raise OperationError(
             f"{session.address} is the source {cluster.source}, or has its {name} {variables[name]}. If it is another "
             f"server, {remedy}",
             Reason.IN_USE,
         )
 
 
-def refuse_taken_uuid(session: Session, variables: Mapping[str, str], cluster: ClusterView) -> None:
-    """Raise ProvisionError for a new MySQL server whose server_uuid is not its own."""
+def refuse_taken_uuid(session: DbaSession, variables: Mapping[str, str], cluster: ClusterView) -> None:
+    """Raise OperationError for a new MySQL server whose server_uuid is not its own."""
     uuid = variables.get("server_uuid", "").lower()
     if uuid in {*writer_uuids(cluster.state), *cluster.replicas, cluster.state.metadata.cluster_uuid}:
-        raise ProvisionError(
+        raise OperationError(
             f"{session.address} has the server_uuid {uuid} of a replica or of an earlier source. Delete its auto.cnf, "
             "and restart it",
             Reason.SETTINGS,
         )
 
 
-def choose_server_id(session: Session, variables: Mapping[str, str], cluster: ClusterView) -> str:
-    """Return the server_id for a new replica: its own, if that is free. Raises ProvisionError if it is not, and a new
+def choose_server_id(session: DbaSession, variables: Mapping[str, str], cluster: ClusterView) -> str:
+    """Return the server_id for a new replica: its own, if that is free. Raises OperationError if it is not, and a new
     one would be lost in a restart.
     """
     own = variables["server_id"]
@@ -57,7 +57,7 @@ def choose_server_id(session: Session, variables: Mapping[str, str], cluster: Cl
     if owner is None:
         return own
     if not session.can_persist:
-        raise ProvisionError(
+        raise OperationError(
             f"{session.address} has the server_id {own}, which belongs to {owner}. To change it permanently, "
             f"{_new_id(session, cluster)}",
             Reason.SETTINGS,
@@ -79,5 +79,5 @@ def _taken_ids(cluster: ClusterView) -> dict[str, str]:
     }
 
 
-def _new_id(session: Session, cluster: ClusterView) -> str:
+def _new_id(session: DbaSession, cluster: ClusterView) -> str:
     return f"put server_id = {unique_server_id(session, cluster)} into its my.cnf and restart it"

@@ -12,11 +12,11 @@ from kingbus_node.archive.positions import Anchor
 from kingbus_node.binlog.constants import FIRST_POSITION, EventType
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.errors import DumpError
 from kingbus_node.provision.dump_source import DumpSource
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
-from kingbus_node.source import requests
-from kingbus_node.source.errors import DumpError
 from kingbus_node.source.extra_dump import read_events
 from kingbus_node.source.history import is_same_format
 from kingbus_node.source.metadata import source_identity
@@ -31,17 +31,17 @@ _NO_SERVER_ID: Final = 0  # a dump with this id ends no other dump
 
 
 def refuse_unless_source(address: Address, server: DumpSource, state: LogState) -> None:
-    """Raise ProvisionError unless the server is the one that wrote the log's last file."""
+    """Raise OperationError unless the server is the one that wrote the log's last file."""
     if f"uuid:{server.identity.lower()}" != source_identity(state):
-        raise ProvisionError(
+        raise OperationError(
             f"{address} is not the source. Without GTIDs, only a copy of the source itself has a position in the "
             "binlogs: give that with --from",
             Reason.POSITION,
         )
 
 
-def other_history(address: Address) -> ProvisionError:
-    return ProvisionError(
+def other_history(address: Address) -> OperationError:
+    return OperationError(
         f"the binlog of {address} does not continue the cluster's: it was reset or restored, or has purged the file in "
         "which that ends. See `kingbus status`",
         Reason.POSITION,
@@ -64,7 +64,7 @@ def served_position(at_source: FilePosition, earlier: LogState) -> FilePosition 
 
 def read_anchor(login: Login, address: Address, at_source: FilePosition, earlier: LogState) -> Anchor:
     """Return the anchor for a position that the source has had since the `earlier` state of the log was read. Raises
-    ProvisionError and SourceError.
+    OperationError and ServerError.
     """
     position = served_position(at_source, earlier)
     events = _first_events(login, address, at_source._replace(offset=FIRST_POSITION), 1)
@@ -74,7 +74,7 @@ def read_anchor(login: Login, address: Address, at_source: FilePosition, earlier
 
 
 def has_event(login: Login, address: Address, at_source: FilePosition, event: bytes) -> bool:
-    """Return whether a server's binlog has `event` at a position. Raises ProvisionError and SourceError."""
+    """Return whether a server's binlog has `event` at a position. Raises OperationError and ServerError."""
     if at_source.offset == FIRST_POSITION:
         return any(is_same_format(found, event) for found in _first_events(login, address, at_source, 1))
     return _first_events(login, address, at_source, 2)[1:] == [event]
@@ -88,7 +88,7 @@ def _first_events(login: Login, address: Address, start: FilePosition, count: in
     except DumpError as error:
         if error.code == FATAL_READING_BINLOG:
             return []
-        raise ProvisionError(
+        raise OperationError(
             f"cannot read the binlog of {address}: {error}. Without GTIDs, {login.user} needs REPLICATION SLAVE",
             Reason.PRIVILEGES,
         ) from error

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator
 from typing import Final, Self
 
-from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.dbserver.dba.errors import OperationError
 
 _PIPE_BYTES: Final = 1 << 20  # the most that Linux allows by default; the tool then rarely waits for its reader
 _PAUSE: Final = 0.002  # seconds; a tool would have to write 500 MB/s to fill the pipe meanwhile
@@ -50,23 +50,23 @@ class ToolOutput:
         self._pipe.close()
 
     def peek(self, marker: bytes, seconds: float) -> bytes:
-        """Return the output up to at least `marker`, without consuming it. Raises ProvisionError."""
+        """Return the output up to at least `marker`, without consuming it. Raises OperationError."""
         deadline = time.monotonic() + seconds
         with selectors.DefaultSelector() as selector:
             selector.register(self._pipe, selectors.EVENT_READ)
             while marker not in self._head:
                 if not selector.select(deadline - time.monotonic()):
-                    raise ProvisionError(f"{self._name} did not begin its work within {seconds:.0f} s. Try again")
+                    raise OperationError(f"{self._name} did not begin its work within {seconds:.0f} s. Try again")
                 data = os.read(self._pipe.fileno(), _PIPE_BYTES)
                 if not data:
                     self._check_exit()
                 if not data or len(self._head) > _MAX_HEAD:
-                    raise ProvisionError(f"{self._name} wrote no dump. Is it the server's own program?")
+                    raise OperationError(f"{self._name} wrote no dump. Is it the server's own program?")
                 self._head += data
         return self._head
 
     def chunks(self, size: int) -> Iterator[bytes]:
-        """Yield the output in chunks of `size` bytes, and a shorter last one. Raises ProvisionError at the end if the
+        """Yield the output in chunks of `size` bytes, and a shorter last one. Raises OperationError at the end if the
         tool failed.
         """
         buffer = memoryview(bytearray(size))
@@ -88,4 +88,4 @@ class ToolOutput:
         code = self._process.wait()
         if code:
             how = f"exited with {code}" if code > 0 else f"was killed by signal {-code}"
-            raise ProvisionError(f"{self._name} {how}: see its messages above")
+            raise OperationError(f"{self._name} {how}: see its messages above")

@@ -9,25 +9,25 @@ from kingbus_node.archive.backups import Backup, is_backup_id
 from kingbus_node.archive.usable_backups import ListedBackup, covers
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.dump_file import DumpFile
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
-from kingbus_node.provision.session import Session
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.start import Start, find_replay_start, has_passed
 
 
 def choose_dump(
-    restore: Restore, session: Session, wanted: str | None, skipped: Collection[str]
+    restore: Restore, session: DbaSession, wanted: str | None, skipped: Collection[str]
 ) -> tuple[SqlDump, Start]:
     """Return the `wanted` backup, or the newest dump that has none of the `skipped` GTIDs and leads to the target, and
-    the start of its replay. Raises ProvisionError and StoreError.
+    the start of its replay. Raises OperationError and StoreError.
     """
     if wanted is not None and not is_backup_id(wanted):
         if restore.state.metadata.by_position:
-            raise ProvisionError(
+            raise OperationError(
                 f"the source had no GTIDs at the target, so nothing proves that {wanted} is of the archive's history. "
                 "Use a backup that `kingbus backup create` took",
                 Reason.BACKUP,
@@ -42,17 +42,17 @@ def choose_dump(
         if item.range is None:
             raise unusable(item)
         if backup.anchor is None and restore.state.metadata.by_position:
-            raise ProvisionError(
+            raise OperationError(
                 f"backup {item.id} has only GTIDs, and the source had none at the target", Reason.BACKUP
             )
         if item.range[0].state.metadata.reset_file < restore.state.metadata.reset_file:
-            raise ProvisionError(
+            raise OperationError(
                 f"backup {item.id} is from before a reset of the log, and the target is after it. A time that both "
                 "histories have means the later one: for the earlier, give a GTID or a position",
                 Reason.BACKUP,
             )
         if not covers(item, restore.state):
-            raise ProvisionError(
+            raise OperationError(
                 f"backup {item.id} is newer than the target, or the binlogs between them have a break", Reason.BACKUP
             )
         return _start(restore, backup.at_most, f"backup {item.id}", skipped, FilePosition.match(backup.position))
@@ -69,7 +69,7 @@ def _start(
     start = find_replay_start(restore, gtids, name, skipped, at)
     for gtid in skipped:
         if has_passed(restore, start.position, gtid):
-            raise ProvisionError(
+            raise OperationError(
                 f"{name} already has {gtid}, so it cannot be left out. Use an older backup", Reason.SKIP
             )
     return start

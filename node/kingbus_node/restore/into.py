@@ -16,31 +16,32 @@ from typing import Final
 from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.provision import channel, journal
+from kingbus_node.dbserver.dba import channel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import FLUSH_PRIVILEGES, DbaSession
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.provision import journal
 from kingbus_node.provision.dump_source import inexact_column_warnings
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import Phase, change_back, change_settings, replace_data
 from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.load import end_earlier_load
 from kingbus_node.provision.resume import resume_position, set_position
-from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
 from kingbus_node.restore.plan import Plan, Planner, Request
 from kingbus_node.restore.record import FORGET_SKIPPED, RestoreJournal, record_skipped, skipped_earlier
 from kingbus_node.restore.replay import Replay
 from kingbus_node.restore.scheduled_events import disable_events, read_events, restore_events
 from kingbus_node.restore.server import Restore, one_time_account, serve_options
-from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
 
 _ANY: Final = ("0.0.0.0", "::")
 
 
 class RestoreInto:
-    """The restore of one server. Methods raise ProvisionError, SourceError, StoreError and OSError."""
+    """The restore of one server. Methods raise OperationError, ServerError, StoreError and OSError."""
 
-    def __init__(self, restore: Restore, session: Session) -> None:
+    def __init__(self, restore: Restore, session: DbaSession) -> None:
         self._restore, self._session = restore, session
-        self._channel = channel.Channel(session)
+        self._channel = channel.ReplicaChannel(session)
 
     def plan(self, request: Request, *, dry_run: bool) -> Plan:
         """Check the server and the archive. The only change is to stop what a killed restore has left running."""
@@ -70,7 +71,7 @@ class RestoreInto:
             record_skipped(self._session, plan.skipped)
             self._change_back(record, finished=True)
         except BaseException:
-            with contextlib.suppress(SourceError):  # the next run will do it
+            with contextlib.suppress(ServerError):  # the next run will do it
                 self._channel.stop()
                 # Without GTIDs, the channel alone knows how far the server has come.
                 knows_position = resume_position(self._session, self._channel, record) is not None
@@ -125,7 +126,7 @@ class RestoreInto:
         position = session.position()
         beyond = gtids_beyond(state, position) or (session.is_mariadb and gtids_beyond(state, session.binlog_state()))
         if beyond or not has_reached(position, plan.end):
-            raise ProvisionError(
+            raise OperationError(
                 f"{session.address} is not at the target: another client wrote {beyond or position} on it. Keep all "
                 "clients away, and restore into a new server",
                 Reason.POSITION,

@@ -13,18 +13,18 @@ from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import Position
-from kingbus_node.failover.server.events import list_events
-from kingbus_node.provision.channel import Channel
-from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import ClientProgram
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import Settings, check_fixed_settings, exact_settings, working_settings
+from kingbus_node.dbserver.events import list_events
 from kingbus_node.provision.fill import Phase, SqlDump
 from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import find_client
-from kingbus_node.provision.login import ClientProgram
 from kingbus_node.provision.resume import resume_position
 from kingbus_node.provision.roles import refuse_if_in_use
-from kingbus_node.provision.session import Session
-from kingbus_node.provision.settings import Settings, check_fixed_settings, exact_settings, working_settings
 from kingbus_node.restore.choose_backup import choose_dump
 from kingbus_node.restore.record import RestoreJournal, skipped_earlier
 from kingbus_node.restore.schema_changes import schema_changes
@@ -67,7 +67,7 @@ class Plan:
 class Planner:
     """Makes the plan for one server."""
 
-    def __init__(self, restore: Restore, session: Session, request: Request) -> None:
+    def __init__(self, restore: Restore, session: DbaSession, request: Request) -> None:
         self._restore, self._session, self._request = restore, session, request
         self._name = str(session.address)
         self._variables = session.variables()
@@ -77,11 +77,11 @@ class Planner:
             self._journal = replace(self._journal, server_id="", settings={}, filters={})
 
     def plan(self) -> Plan:
-        """Raises ProvisionError, SourceError and StoreError."""
+        """Raises OperationError, ServerError and StoreError."""
         session, state, variables = self._session, self._restore.state, self._variables
         end = state.executed
         if end is None or session.flavor is not state.flavor:
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} is a {session.flavor} server, but the binlogs are from {state.flavor}", Reason.SETTINGS
             )
         refuse_if_in_use(session, variables, self._request.managed)
@@ -115,7 +115,7 @@ class Planner:
         """Refuse a source that nobody is reading from, or a copy that cannot be told from one."""
         session, state = self._session, self._restore.state
         if (uuid := self._variables.get("server_uuid", "").lower()) in writer_uuids(state):
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} is a source, or has its server_uuid {uuid}. Use a new server, or if this one is a copy, "
                 "delete its auto.cnf and restart it",
                 Reason.IN_USE,
@@ -124,7 +124,7 @@ class Planner:
             own, position = int(self._variables["server_id"]), session.position()
             wrote = any(gtid.server == own for gtid in _unapplied(session, _as_state(position)))
             if wrote and any(gtid.server == own for gtid in state.executed):
-                raise ProvisionError(
+                raise OperationError(
                     f"{self._name} is a source, or has written under its server_id {own}. Use a new server, or if this "
                     "one is a copy, give it another server_id",
                     Reason.IN_USE,
@@ -135,16 +135,16 @@ class Planner:
         try:
             gtids = {parse_single_gtid(end.flavor, text)[0] for text in self._request.skip}
         except BinlogError as error:
-            raise ProvisionError(f"--skip-gtid {error}", Reason.SKIP) from error
+            raise OperationError(f"--skip-gtid {error}", Reason.SKIP) from error
         places = {}
         for gtid in sorted(gtids):
             found = locate(self._restore, gtid) if isinstance(end, MariadbState) else None
             if not has_gtid(end, gtid) or (isinstance(end, MariadbState) and found is None):
-                raise ProvisionError(
+                raise OperationError(
                     f"cannot leave out {gtid}: the archive has no such transaction before the target", Reason.SKIP
                 )
             if found is not None and found.starts_alter:
-                raise ProvisionError(
+                raise OperationError(
                     f"{gtid} only starts a two-phase ALTER, which would run without it. Leave out the later "
                     "transaction that `kingbus binlogs search` lists with the same statement instead",
                     Reason.SKIP,
@@ -158,7 +158,7 @@ class Planner:
         may_load = wanted != NO_BACKUP
         if journal is not None and journal.phase is Phase.LOADING:
             if not may_load:
-                raise ProvisionError(
+                raise OperationError(
                     f"{self._name} has only a part of backup {journal.backup}. Load a backup", Reason.BACKUP
                 )
             return None
@@ -168,7 +168,7 @@ class Planner:
             return None
         is_ours = may_load and journal is not None and bool(journal.backup)
         if not is_ours and (self._restore.state.metadata.by_position or (journal is not None and journal.position)):
-            raise ProvisionError(
+            raise OperationError(
                 f"without GTIDs, nothing tells which transactions {self._name} has. Use an empty server, and a backup "
                 "that `kingbus backup create` took",
                 Reason.NOT_EMPTY,
@@ -178,13 +178,13 @@ class Planner:
             return None
         try:
             start = self._start_of_server(skipped)
-        except ProvisionError:
+        except OperationError:
             if is_ours:
                 return None  # as for an earlier target: the unfinished restore starts over
             raise
         end = self._restore.state.executed
         if may_load and wanted is not None and not is_ours and not (end and has_reached(start.position, end)):
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} has data, so no backup is loaded into it. Use an empty server, or to replay from its "
                 "own GTIDs, leave out --backup",
                 Reason.NOT_EMPTY,
@@ -194,13 +194,13 @@ class Planner:
     def _resumed_by_position(self, journal: RestoreJournal, skipped: list[str]) -> Start | None:
         """Return where an unfinished replay by position continues, or None if it has to start over."""
         session = self._session
-        at = resume_position(session, Channel(session), journal)
+        at = resume_position(session, ReplicaChannel(session), journal)
         if at is None or journal.skipped != skipped or self._request.backup not in (None, journal.backup):
             return None
         try:
             choose_dump(self._restore, session, journal.backup, skipped)  # the target may be another one by now
             return find_replay_start(self._restore, session.position(), self._name, skipped, at)
-        except ProvisionError:
+        except OperationError:
             return None
 
     def _refuse_own_writes(self) -> None:
@@ -221,7 +221,7 @@ class Planner:
         advice = session.reset_statement
         if isinstance(position, GtidSet) and isinstance(own, GtidSet):
             advice += f"; SET GLOBAL gtid_purged = '{position - own}'"
-        raise ProvisionError(
+        raise OperationError(
             f"{self._name} has transactions that the source did not have at the target: {found}. Use an empty "
             f"server, or if they only set the server up or loaded the backup, run: {advice}",
             Reason.POSITION,
@@ -232,19 +232,19 @@ class Planner:
         position = self._position()
         if not position and journal is None and self._request.backup != NO_BACKUP:
             variable = "gtid_slave_pos" if session.is_mariadb else "gtid_purged"
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} has data but no GTIDs. Use an empty server, or set {variable} to the GTIDs of the "
                 "backup that it has. If that backup has none, add --backup none",
                 Reason.NOT_EMPTY,
             )
         if journal is None and position and (found := find_filtered(self._restore.state.metadata, session.identity())):
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} was a filtered replica of the user {found.user}, so it lacks rows. Use an empty server, "
                 f"or if its data was replaced since, give it another server_{'id' if session.is_mariadb else 'uuid'}",
                 Reason.FILTERED,
             )
         if beyond := gtids_beyond(self._restore.state, position):
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} has {beyond}, which the source did not have at the target, and a replay cannot go "
                 "back. Use an empty server, or one with an older backup",
                 Reason.POSITION,
@@ -255,7 +255,7 @@ class Planner:
             is_known = has_gtid(self._restore.state.executed or position, gtid)
             if is_known and has_passed(self._restore, start.position, gtid):
                 has = f"already has {gtid}, so it cannot be left out" if gtid in skipped else f"has left out {gtid}"
-                raise ProvisionError(f"{self._name} {has}. Start again on an empty server", Reason.SKIP)
+                raise OperationError(f"{self._name} {has}. Start again on an empty server", Reason.SKIP)
         self._refuse_event_runs()
         if journal is not None and journal.phase is Phase.REPLAYING and not journal.server_id:
             self._refuse_after_restart(journal, start)
@@ -268,7 +268,7 @@ class Planner:
             return position
         logged = MariadbState.parse(str(self._session.binlog_state()))
         if position:
-            raise ProvisionError(
+            raise OperationError(
                 f"the gtid_slave_pos of {self._name}, {position}, is behind its own binlog, {logged}. On a copy of a "
                 "source's files, run SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; after loading a dump, RESET MASTER",
                 Reason.POSITION,
@@ -280,7 +280,7 @@ class Planner:
             return
         started = f"UTC_TIMESTAMP() - INTERVAL {self._session.status('Uptime') + 1} SECOND"
         if ran := list_events(self._session.connection, f"CONVERT_TZ(LAST_EXECUTED, TIME_ZONE, '+00:00') >= {started}"):
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} has run the scheduled event {ran[0].name}, whose writes the replay would repeat. Load "
                 "the backup again, with event_scheduler=OFF",
                 Reason.POSITION,
@@ -294,7 +294,7 @@ class Planner:
         elif self._creates_temporary_tables(journal, start):
             problem = "may have lost temporary tables"
         if problem:
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._name} restarted during the replay, and {problem}. Start again from the backup", Reason.POSITION
             )
 
@@ -305,7 +305,7 @@ class Planner:
             return any("TEMPORARY" in map(str.upper, islice(change.tokens(), 4)) for change in changes)
 
 
-def _unapplied(session: Session, position: MariadbState) -> MariadbState:
+def _unapplied(session: DbaSession, position: MariadbState) -> MariadbState:
     """Return the last GTIDs of a MariaDB server's binlog that it has not applied as a replica."""
     return MariadbState(
         gtid

@@ -6,9 +6,9 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus_node.failover.server.channel import quote
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote
 from kingbus_node.provision.fill import FillJournal
-from kingbus_node.provision.session import Session
 
 _SKIPPED: Final = "mysql.kingbus_skipped_gtids"
 """Outlives a restore with ``--skip-gtid``, because a server's GTIDs do not tell a skipped transaction from the rest."""
@@ -28,13 +28,13 @@ class RestoreJournal(FillJournal):
     replayed_events: list[tuple[str, str]] = field(default_factory=list)  # those that it has created or altered
 
 
-def skipped_earlier(session: Session) -> set[str]:
+def skipped_earlier(session: DbaSession) -> set[str]:
     """Return the GTIDs that finished restores have left out on this server."""
     rows = session.connection.query(f"SELECT gtid FROM {_SKIPPED}") if session.has_table(_SKIPPED) else ()
     return {str(gtid) for (gtid,) in rows}
 
 
-def record_skipped(session: Session, gtids: Collection[str]) -> None:
+def record_skipped(session: DbaSession, gtids: Collection[str]) -> None:
     if gtids:
         session.run(
             f"CREATE TABLE IF NOT EXISTS {_SKIPPED} (gtid VARCHAR(100) PRIMARY KEY) ENGINE = InnoDB",

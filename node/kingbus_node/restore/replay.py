@@ -6,10 +6,11 @@ from typing import Final
 
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import Position
-from kingbus_node.provision.channel import Channel, ChannelStatus
-from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.channels import ChannelStatus
 from kingbus_node.provision.follow import Follower, has_reached, position_goal
-from kingbus_node.provision.session import Session
 from kingbus_node.restore.plan import Plan
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.start import has_passed, locate
@@ -23,8 +24,8 @@ _SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave 
 class Replay(Follower):
     """One replay, through a channel that points at `listener`."""
 
-    def __init__(self, restore: Restore, session: Session, plan: Plan, listener: Address) -> None:
-        super().__init__(session, Channel(session))
+    def __init__(self, restore: Restore, session: DbaSession, plan: Plan, listener: Address) -> None:
+        super().__init__(session, ReplicaChannel(session))
         self._restore, self._plan, self._listener = restore, plan, listener
         self._offsets: dict[str, int] = {}  # the bytes before each file
         self._total = 0
@@ -35,7 +36,7 @@ class Replay(Follower):
                     self._total += file.end_pos
 
     def run(self) -> None:
-        """Take the server to the target, and stop the channel. Raises ProvisionError, SourceError and StoreError."""
+        """Take the server to the target, and stop the channel. Raises OperationError, ServerError and StoreError."""
         position = self._session.position()
         for gtid in self._plan.skipped:
             if not has_passed(self._restore, position, gtid):
@@ -68,7 +69,7 @@ class Replay(Follower):
         code, error = status.receiver_error
         if idle > (_RETRY_TIME if code else _CONNECT_TIMEOUT) and not self._restore.readers():
             cause = f"{error} (error {code})" if code else "no answer"
-            raise ProvisionError(
+            raise OperationError(
                 f"{self._session.address} cannot connect to this command at {self._listener}: {cause}. Name an address "
                 "of this machine that it can reach with --listen",
                 Reason.REPLICATION,

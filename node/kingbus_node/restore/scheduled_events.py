@@ -7,8 +7,8 @@ from itertools import takewhile
 from typing import Final
 
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.failover.server.events import REPLICATED, Event, list_events, set_enabled
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.events import REPLICATED, Event, list_events, set_enabled
 from kingbus_node.restore.event_states import EventKey, event_states
 from kingbus_node.restore.record import RestoreJournal
 from kingbus_node.restore.schema_changes import SchemaChange, schema_changes
@@ -20,7 +20,7 @@ _LOOK_BACK: Final = 4 << 30
 """Bytes of binlogs before the backup that are searched for the status of an event, which a replica's dump lacks."""
 
 
-def read_events(session: Session) -> list[tuple[str, str, bool | None]]:
+def read_events(session: DbaSession) -> list[tuple[str, str, bool | None]]:
     """Return the server's events in the form of `RestoreJournal.events`."""
     conditions = {True: "STATUS = 'ENABLED'", False: "STATUS = 'DISABLED'", None: REPLICATED}
     return [
@@ -30,14 +30,14 @@ def read_events(session: Session) -> list[tuple[str, str, bool | None]]:
     ]
 
 
-def disable_events(session: Session) -> None:
+def disable_events(session: DbaSession) -> None:
     """Disable all events: a restart of the server would turn its scheduler on again."""
     for event in list_events(session.connection, "STATUS = 'ENABLED'"):
-        set_enabled(session.connection, event, enabled=False)
+        set_enabled(session.executor, event, enabled=False)
 
 
 def restore_events(
-    restore: Restore, session: Session, journal: RestoreJournal, tick: Callable[[], None]
+    restore: Restore, session: DbaSession, journal: RestoreJournal, tick: Callable[[], None]
 ) -> Iterator[str]:
     """Give each event the status that it had at the target. Yield a note for each exception."""
     connection = session.connection
@@ -58,9 +58,9 @@ def restore_events(
             yield f"The status of the event {event.name} on the source is unknown, so it is left disabled."
         elif state and event in expired:
             yield f"The event {event.name} was due before the target, so it is left disabled."
-            set_enabled(connection, event, enabled=False)
+            set_enabled(session.executor, event, enabled=False)
         elif state or _key(event) in replicated:
-            set_enabled(connection, event, enabled=bool(state))
+            set_enabled(session.executor, event, enabled=bool(state))
 
 
 def _states_at_target(

@@ -1,6 +1,6 @@
 """The SQL that takes a server exactly to a restore target, or fails. It writes no binlog events.
 
-It checks the server (`script_checks`), changes the settings that `provision.settings` names, replicates until the
+It checks the server (`script_checks`), changes the settings that `dbserver.dba.settings` names, replicates until the
 server is at the target or replication has stopped, and changes the settings back.
 """
 
@@ -16,16 +16,15 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.provision.channel import FILTERS
-from kingbus_node.provision.session import variable_name
-from kingbus_node.provision.settings import PERMISSIVE, exact_values, literal
+from kingbus_node.dbserver.dba.session import variable_name
+from kingbus_node.dbserver.dba.settings import PERMISSIVE, exact_values, literal
+from kingbus_node.dbserver.dialect import quote, version_number
+from kingbus_node.dbserver.facts.channels import TABLE_FILTERS
 from kingbus_node.restore import script_checks
 from kingbus_node.restore.script_checks import Check, is_at, is_beyond, lacks_domain
 from kingbus_node.restore.server import ReplicationAccount, Restore, one_time_account, serve_options
 from kingbus_node.restore.target import RestoreError
 from kingbus_node.serve.users import replication_user
-from kingbus_node.source.checks import version_number
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
@@ -216,7 +215,7 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
         **_mysql_dialect(state),
         end=end,
         unlogged=unlogged_gtids(state),
-        filters=_wrap(", ".join(f"REPLICATE_{name.upper()}=()" for name in FILTERS)),
+        filters=_wrap(", ".join(f"REPLICATE_{name.upper()}=()" for name in TABLE_FILTERS)),
     )
 
 
@@ -228,7 +227,7 @@ def _wanted_settings(state: LogState) -> str:
     """Return an SQL string with a JSON object: the literal for each global variable, under its new and its old name."""
     wanted = PERMISSIVE | exact_values(stored_variables(state.metadata))
     if state.flavor is Flavor.MARIADB:
-        wanted |= {f"replicate_{name.lower()}": "" for name in FILTERS}
+        wanted |= {f"replicate_{name.lower()}": "" for name in TABLE_FILTERS}
     literals = {
         spelling: literal(name, value)
         for name, value in wanted.items()

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.init_connect import IS_FENCED_SQL
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.init_connect import IS_FENCED_SQL
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.writers import reserved_server_ids
 from kingbus_node.serve.dump.mysql_start import writer_uuids

@@ -16,7 +16,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events, event_of
-from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.restore.server import Restore
 from kingbus_node.serve.dump.mariadb_filter import Position
 from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
@@ -48,7 +48,7 @@ def find_replay_start(
     restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str] = (), at: FilePosition | None = None
 ) -> Start:
     """Return the start for a copy with `gtids`, which messages call `name`. `at` is its position, if it has one that
-    is known to be in this history, in the same range as the target. Raises ProvisionError and StoreError.
+    is known to be in this history, in the same range as the target. Raises OperationError and StoreError.
     """
     if beyond := gtids_beyond(restore.state, gtids):
         raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
@@ -176,5 +176,5 @@ def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, nam
     return Start(MariadbState(position.gtids.values()), start_file(reader, position))
 
 
-def _refusal(message: str) -> ProvisionError:
-    return ProvisionError(message, Reason.POSITION)
+def _refusal(message: str) -> OperationError:
+    return OperationError(message, Reason.POSITION)

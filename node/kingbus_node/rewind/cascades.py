@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.invert import MappedTable, RowChange
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote
 
 _ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
 _LISTED_LENGTH: Final = 193
@@ -42,9 +42,9 @@ class Cascade(NamedTuple):
         return [values[position] for position in self.positions]
 
 
-def read_cascades(session: Session, database: str, table: str, columns: Sequence[str]) -> list[Cascade]:
+def read_cascades(session: DbaSession, database: str, table: str, columns: Sequence[str]) -> list[Cascade]:
     """Return the foreign keys with actions, in any database, that may refer to a table. Its `columns` are in lower
-    case. Raises SourceError.
+    case. Raises ServerError.
     """
     if not session.is_mariadb:
         view, refers = "information_schema.INNODB_FOREIGN", f"REF_NAME = {quote(f'{database}/{table}')}"
@@ -68,7 +68,7 @@ def read_cascades(session: Session, database: str, table: str, columns: Sequence
     return cascades
 
 
-def _file_names(session: Session, database: str, table: str) -> list[str]:
+def _file_names(session: DbaSession, database: str, table: str) -> list[str]:
     """Return the names under which MariaDB's InnoDB knows a table: those of its directory and its file."""
     parts = (f"CAST(CONVERT({quote(part)} USING filename) AS BINARY)" for part in (database, table))
     encoded = f"CONVERT(CONCAT_WS('/', {', '.join(parts)}) USING utf8mb4)"
@@ -80,7 +80,7 @@ def _file_names(session: Session, database: str, table: str) -> list[str]:
     return [str(name) for (name,) in rows]
 
 
-def _table_name(session: Session, listed: str) -> str:
+def _table_name(session: DbaSession, listed: str) -> str:
     """Return a name in InnoDB's list as a user would write it."""
     parts = listed.split("/", 1)
     if session.is_mariadb:

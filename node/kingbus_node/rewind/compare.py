@@ -18,8 +18,8 @@ from kingbus_node.binlog.invert import RowChange
 from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.table_map import INTEGERS, ColumnType
 from kingbus_node.binlog.values import decode_value, json_text
-from kingbus_node.failover.server.channel import quote, quote_name
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.rewind.tables import Field, Table
 
 _T = ColumnType
@@ -66,7 +66,7 @@ class ChangedRows:
         self._keys[" AND ".join(key)] = None
         return _digest(tuple(_form_of_image(field, values[field.position]) for field in self.table.fields))
 
-    def fetch(self, session: Session, *, lock: bool) -> set[bytes]:
+    def fetch(self, session: DbaSession, *, lock: bool) -> set[bytes]:
         """Return the rows that have any of the keys now, for comparison with `before` or `after`."""
         table, rows = self.table, set()
         columns = ", ".join(map(_expression, table.fields))
@@ -81,7 +81,7 @@ class ChangedRows:
 
 
 @contextmanager
-def _reading_keys_exactly(session: Session) -> Iterator[None]:
+def _reading_keys_exactly(session: DbaSession) -> Iterator[None]:
     """Use UTC, in which no hour occurs twice, and accept every date that a column can hold."""
     ((zone, mode),) = session.connection.query("SELECT @@SESSION.time_zone, @@SESSION.sql_mode")
     session.connection.run(["SET SESSION time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES'"])

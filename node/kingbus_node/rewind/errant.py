@@ -36,17 +36,17 @@ from kingbus_node.binlog.scan import (
     packet_lengths,
 )
 from kingbus_node.binlog.transactions import Boundaries, TransactionTracker
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.status import ServerStatus
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT
+from kingbus_node.dbserver.client.framing import Framer
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import Disconnected, DumpError, QueryError
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.rewind.gtids import ClusterGtids, Locate, includes
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.transactions import Transaction, read_transactions
-from kingbus_node.source import requests
 from kingbus_node.source.checks import MARIADB_CAPABILITY
-from kingbus_node.source.connection import QUERY_TIMEOUT, QueryError
-from kingbus_node.source.errors import Disconnected, DumpError
-from kingbus_node.source.framing import Framer
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpFlag
@@ -91,8 +91,8 @@ class Errant:
 
 
 @contextlib.contextmanager
-def read_errant(session: Session, status: ServerStatus, log: ClusterGtids, locate: Locate) -> Iterator[Errant]:
-    """Yield the errant transactions of the server that `status` describes. Raises SourceError and OSError."""
+def read_errant(session: DbaSession, status: ServerStatus, log: ClusterGtids, locate: Locate) -> Iterator[Errant]:
+    """Yield the errant transactions of the server that `status` describes. Raises ServerError and OSError."""
     with tempfile.TemporaryFile() as spool:
         reader, problem = _Reader(session, status, log, spool), None
         try:
@@ -108,7 +108,7 @@ def read_errant(session: Session, status: ServerStatus, log: ClusterGtids, locat
         yield Errant(spool, transactions, problem)
 
 
-def not_last(session: Session) -> CannotRewindError:
+def not_last(session: DbaSession) -> CannotRewindError:
     return CannotRewindError(
         f"{session.address} has applied other transactions after its errant ones", Obstacle.NOT_LAST
     )
@@ -119,7 +119,7 @@ def _chunks(spool: IO[bytes]) -> Iterator[bytes]:
     return iter(partial(spool.read, _CHUNK), b"")
 
 
-def _unreadable(session: Session, error: Exception) -> CannotRewindError:
+def _unreadable(session: DbaSession, error: Exception) -> CannotRewindError:
     return CannotRewindError(f"the binlog of {session.address} cannot be read: {error}", Obstacle.NOT_IN_BINLOG)
 
 
@@ -151,7 +151,7 @@ class _Block:
 class _Reader:
     """Writes the whole errant transactions to `spool`, each file's after its FORMAT_DESCRIPTION."""
 
-    def __init__(self, session: Session, status: ServerStatus, log: ClusterGtids, spool: IO[bytes]) -> None:
+    def __init__(self, session: DbaSession, status: ServerStatus, log: ClusterGtids, spool: IO[bytes]) -> None:
         self._session, self._status, self._log, self._spool = session, status, log, spool
         self._wanted = log.errant(status.executed)
         self._found = executed_set(session.flavor)
@@ -318,7 +318,7 @@ class _Reader:
                     return
 
 
-def _dump(session: Session, name: str, position: int) -> Generator[tuple[memoryview, Offsets]]:
+def _dump(session: DbaSession, name: str, position: int) -> Generator[tuple[memoryview, Offsets]]:
     """Yield the packets of whole events, from a position to the end of the server's binlog."""
     flags = DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS if session.is_mariadb else DumpFlag.NON_BLOCK
     with closing(Wakeup()) as wakeup, closing(session.login.connect(session.address)) as connection:

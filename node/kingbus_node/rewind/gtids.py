@@ -9,7 +9,7 @@ from typing import Self
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, format_uuid, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.failover.server.status import ServerStatus
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.state import LogState
 

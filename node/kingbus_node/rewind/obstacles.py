@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum, auto
 
-from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.dbserver.dba.errors import OperationError
 
 
 class Obstacle(StrEnum):
@@ -37,7 +37,7 @@ class Obstacle(StrEnum):
     NOT_APPLIED = auto()  # the server rejected the inverse, or did not arrive at the former rows
 
 
-class CannotRewindError(ProvisionError):
+class CannotRewindError(OperationError):
     """A refusal to undo transactions. The tables are unchanged."""
 
     def __init__(self, message: str, obstacle: Obstacle) -> None:

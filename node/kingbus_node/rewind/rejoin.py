@@ -24,19 +24,19 @@ from typing import Any, Final, Literal
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import change
+from kingbus_node.dbserver.dialect import old_variable
+from kingbus_node.dbserver.managed.mariadb import MariadbServer
+from kingbus_node.dbserver.managed.status import JOURNAL_SCHEMA, ServerStatus
 from kingbus_node.failover.protection import source_identities
-from kingbus_node.failover.server.base import old_variable
-from kingbus_node.failover.server.mariadb import MariadbServer
-from kingbus_node.failover.server.status import JOURNAL_SCHEMA, ServerStatus
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import ReplicationAccount, attach, catch_up, check_account
-from kingbus_node.provision.channel import Channel
 from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.journal import Command, Journal, unfinished_command
 from kingbus_node.provision.server_ids import unique_server_id
-from kingbus_node.provision.session import Session
-from kingbus_node.provision.settings import change
 from kingbus_node.rewind.errant import Errant, not_last, read_errant
 from kingbus_node.rewind.gtids import includes, is_same
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
@@ -77,21 +77,21 @@ class Result:
 
 
 class Rejoin:
-    """One run of the command. Methods raise SourceError, ProvisionError, OSError, and what `leader` raises.
+    """One run of the command. Methods raise ServerError, OperationError, OSError, and what `leader` raises.
 
     Without `account`, the leader points the server at the cluster. `directory` gets the errant transactions.
     """
 
     def __init__(
         self,
-        session: Session,
+        session: DbaSession,
         leader: Leader,
         cluster: ClusterView,
         account: ReplicationAccount | None,
         directory: Path,
     ) -> None:
         if cluster.state.metadata.by_position:
-            raise ProvisionError(
+            raise OperationError(
                 f"the source has no GTIDs, so nothing tells what {session.address} has in common with it. Empty the "
                 f"server, and run `kingbus replicas add`. {HOW_TO_TURN_GTIDS_ON}",
                 Reason.POSITION,
@@ -212,7 +212,7 @@ class Rejoin:
         """Return whether an unfinished rebuild has left the wanted copy, and replication has found no fault in it."""
         if Result(**record.result).action != "rebuilt" or origin not in ("", record.origin) or self._server.errant:
             return False
-        status = Channel(self._session, default=True).status()
+        status = ReplicaChannel(self._session, default=True).status()
         return status is None or not status.applier_error[0]
 
     def _has_gained_no_data(self, before: ExecutedSet, kept: ExecutedSet) -> bool:
@@ -230,7 +230,7 @@ class Rejoin:
 
     def _check_account(self) -> None:
         if self._account is None and self._server.check.obstacle:
-            raise ProvisionError(self._server.check.obstacle, Reason.REPLICATION)
+            raise OperationError(self._server.check.obstacle, Reason.REPLICATION)
 
     def _check_undo(self) -> None:
         variables = self._session.variables()
@@ -309,7 +309,7 @@ class Rejoin:
         try:
             self.result.saved_to = str(errant.save(self._directory, self._address))
         except OSError as error:
-            raise ProvisionError(
+            raise OperationError(
                 f"cannot save the errant transactions in {self._directory}: {error}. Choose another with --save-dir"
             ) from error
         program = "mariadb-binlog" if self._session.is_mariadb else "mysqlbinlog"
@@ -351,7 +351,7 @@ class Rejoin:
             undo.apply(self._session, [record.statement()])
         except CannotRewindError as error:  # a failure, and no refusal: the channel is gone
             server.write(*(() if had_journal else (journal.DROP,)))
-            raise ProvisionError(
+            raise OperationError(
                 f"{error}. It has changed since the trial, and no longer replicates. Run the same command again",
                 Reason.IN_USE,
             ) from error

@@ -10,20 +10,22 @@ from typing import Final, Protocol
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import change
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.managed.base import ClusterIdentity, ManagedServer
+from kingbus_node.dbserver.managed.connect import managed_server
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.protection import is_this_cluster, source_identities
 from kingbus_node.failover.rejoin import RejoinCheck
-from kingbus_node.failover.server.base import ClusterIdentity, ManagedServer
-from kingbus_node.failover.server.channel import channel_rows, quote
-from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.journal import Command, unfinished_command
-from kingbus_node.provision.session import Session
-from kingbus_node.provision.settings import change
 from kingbus_node.rewind.gtids import ClusterGtids, has_only_own_gtids, is_same
-from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import SourceError
 from kingbus_node.source.metadata import source_identity
 
 _POLL_INTERVAL: Final = 0.05
@@ -55,10 +57,10 @@ class Leader(Protocol):
 
 class Server:
     """A managed server other than the source. `status` is as of the last `inspect`, and `check` and `log` are no
-    older. Methods raise SourceError and ProvisionError.
+    older. Methods raise ServerError and OperationError.
     """
 
-    def __init__(self, session: Session, leader: Leader, cluster: ClusterView) -> None:
+    def __init__(self, session: DbaSession, leader: Leader, cluster: ClusterView) -> None:
         """Lock the server, unless it must not be changed."""
         self.session, self._leader, self._cluster = session, leader, cluster
         self.address = session.address
@@ -71,10 +73,9 @@ class Server:
 
     @property
     def managed(self) -> ManagedServer:
-        version = ".".join(map(str, self.session.version))
         uuid = self._cluster.state.metadata.cluster_uuid
         identity = ClusterIdentity(self.session.id, self._accounts, uuid, self._cluster.reader_id)
-        return SERVER_CLASSES[self.session.flavor](self.session.statements, version, identity)
+        return managed_server(self.session.executor, identity)
 
     def inspect(self) -> None:
         self.status = self.managed.poll()
@@ -88,7 +89,7 @@ class Server:
             self._cluster.refresh()  # a node that has forwarded the check has caught up with the leader
             self._accounts, self.log = frozenset(self.check.accounts), ClusterGtids.of(self._cluster.state)
             if self._cluster.flavor is not self.session.flavor:
-                raise ProvisionError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
+                raise OperationError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
             if not self._is_ahead(status) or time.monotonic() > deadline:
                 return
             self.session.tick(_POLL_INTERVAL)
@@ -110,7 +111,7 @@ class Server:
 
     def _check_role(self) -> None:
         if role := self._role():
-            raise ProvisionError(f"{self.address} {role}", Reason.IN_USE)
+            raise OperationError(f"{self.address} {role}", Reason.IN_USE)
 
     def _role(self) -> str:
         status, upstream = self.status, self.status.upstream
@@ -158,7 +159,7 @@ class Server:
         if not self.session.dry_run and not self.session.wait_until(
             lambda: not managed.has_active_clients(), _COMMIT_WAIT
         ):
-            raise ProvisionError(
+            raise OperationError(
                 f"{self.address} still has clients, which must not see their commits succeed. KILL them, or restart it",
                 Reason.IN_USE,
             )
@@ -179,7 +180,7 @@ class Server:
     @contextlib.contextmanager
     def paused(self, *, fence: bool = False) -> Iterator[None]:
         """Stop all that writes to the server, and update `status`. If the block fails, start it again. Also do so, and
-        raise ProvisionError, if the server has gained errant transactions.
+        raise OperationError, if the server has gained errant transactions.
         """
         session, status, managed = self.session, self.status, self.managed
         session.observer.step(f"Stop all writes on {self.address}")
@@ -205,17 +206,16 @@ class Server:
                     session.run(f"START {applier}")
                 if must_fence:
                     managed.unfence()
-            except SourceError as error:
+            except ServerError as error:
                 session.observer.note(f"Replication on {self.address} may still be stopped: {error}.")
             raise
 
     def _running_applier(self) -> str:
         """Return what follows STOP and START for the applier of the server's only channel; '' if none runs."""
         is_mariadb = self.session.is_mariadb
-        rows = self.session.connection.table("SHOW ALL SLAVES STATUS" if is_mariadb else "SHOW REPLICA STATUS")
-        for row in channel_rows(rows):
-            if row["Slave_SQL_Running"] != "No":
-                return f"SLAVE {quote(row['Connection_name'])} SQL_THREAD" if is_mariadb else "REPLICA SQL_THREAD"
+        for channel in read_channels(self.session.connection):
+            if channel.applying:
+                return f"SLAVE {quote(channel.name)} SQL_THREAD" if is_mariadb else "REPLICA SQL_THREAD"
         return ""
 
     def delete_channel(self) -> None:
@@ -229,8 +229,8 @@ class Server:
         if not self.session.dry_run and self.managed.poll().executed != self.status.executed:
             raise self._written_meanwhile()
 
-    def _written_meanwhile(self) -> ProvisionError:
-        return ProvisionError(f"{self.address} was written to meanwhile. Run the same command again", Reason.IN_USE)
+    def _written_meanwhile(self) -> OperationError:
+        return OperationError(f"{self.address} was written to meanwhile. Run the same command again", Reason.IN_USE)
 
     def allow_own_writes(self, *, allow: bool) -> list[str]:
         """Return the statements that let only administrators write, or nobody."""

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple, Self
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_map import Column, ColumnType
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.failover.server.channel import quote, quote_name
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.rewind.cascades import Cascade, read_cascades
 from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.transactions import Transaction
@@ -59,10 +59,10 @@ class Table:
     depends_on_time_zone: bool  # MariaDB computes a stored column from a TIMESTAMP, and does not log its old value
 
     @classmethod
-    def read(cls, session: Session, maps: Mapping[MappedTable, Transaction]) -> Self:
+    def read(cls, session: DbaSession, maps: Mapping[MappedTable, Transaction]) -> Self:
         """Describe one table, given each way in which events describe it, and the first transaction to do so.
 
-        Raises CannotRewindError and SourceError.
+        Raises CannotRewindError and ServerError.
         """
         mapped, transaction = next(iter(maps.items()))
         name = mapped.map.name
@@ -94,7 +94,7 @@ class Table:
         )
 
 
-def _check_kind(session: Session, where: str, name: TableName, transaction: Transaction) -> None:
+def _check_kind(session: DbaSession, where: str, name: TableName, transaction: Transaction) -> None:
     found = session.connection.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {where}")
     kind, engine = found[0] if found else (None, None)
     if engine is None:
@@ -114,7 +114,7 @@ class _Column(NamedTuple):
     charset: str
 
 
-def _read_columns(session: Session, where: str) -> list[_Column]:
+def _read_columns(session: DbaSession, where: str) -> list[_Column]:
     if not session.is_mariadb and session.version >= _MYSQL_GENERATES_KEYS:
         session.connection.run(["SET SESSION show_gipk_in_create_table_and_information_schema = ON"])
     rows = session.connection.query(
@@ -166,7 +166,7 @@ class _Index(NamedTuple):
     finds_rows: bool
 
 
-def _read_unique_indexes(session: Session, where: str) -> list[_Index]:
+def _read_unique_indexes(session: DbaSession, where: str) -> list[_Index]:
     """Return the unique indexes, with the primary key first."""
     if session.is_mariadb:
         visible = "IGNORED = 'NO'" if session.version >= _MARIADB_IGNORES_INDEXES else "TRUE"

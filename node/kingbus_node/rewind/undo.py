@@ -18,13 +18,12 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.provision.session import Session
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.rewind.compare import ChangedRows
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.tables import Table
 from kingbus_node.rewind.transactions import Transaction
-from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import SourceError
 
 _EVENT_BYTES: Final = 256 << 10
 _PACKET_OVERHEAD: Final = 64  # bytes for a packet's header, and for the command
@@ -42,10 +41,10 @@ class Undo:
     _tables: Sequence[ChangedRows]
 
     @classmethod
-    def plan(cls, session: Session, transactions: Sequence[Transaction]) -> Self:
+    def plan(cls, session: DbaSession, transactions: Sequence[Transaction]) -> Self:
         """Check that `transactions`, oldest first, can be undone exactly. No other may follow one with changes.
 
-        Changes nothing. Raises CannotRewindError and SourceError.
+        Changes nothing. Raises CannotRewindError and ServerError.
         """
         for transaction in transactions:
             if transaction.refusal is not None:
@@ -68,19 +67,19 @@ class Undo:
         undo._check_rows(session, lock=False)
         return undo
 
-    def rehearse(self, session: Session) -> None:
+    def rehearse(self, session: DbaSession) -> None:
         """Do all that `apply` does, but roll it back. Only this shows whether the server arrives at the former rows."""
         self._run(session, ["ROLLBACK"])
 
-    def apply(self, session: Session, journal: Sequence[str] = ()) -> None:
+    def apply(self, session: DbaSession, journal: Sequence[str] = ()) -> None:
         """Undo the transactions, and commit the `journal` statements with that. super_read_only must be off.
 
-        Raises CannotRewindError or ProvisionError after a rollback. After a SourceError, only the journal tells whether
+        Raises CannotRewindError or OperationError after a rollback. After a ServerError, only the journal tells whether
         the server has committed.
         """
         self._run(session, [*journal, "COMMIT"])
 
-    def _run(self, session: Session, ending: Sequence[str]) -> None:
+    def _run(self, session: DbaSession, ending: Sequence[str]) -> None:
         try:
             # Without autocommit, no statement commits even if the applier has rolled back and hidden its error.
             session.run(*self._opening, "SET SESSION autocommit = 0", "START TRANSACTION")
@@ -91,12 +90,12 @@ class Undo:
                 self._check_result(session)
             session.run(*ending, timeout=_END_TIMEOUT)
         except BaseException:
-            with suppress(SourceError):  # a server that loses the connection rolls back by itself
+            with suppress(ServerError):  # a server that loses the connection rolls back by itself
                 session.run("ROLLBACK", _CLOSING, timeout=_END_TIMEOUT)
             raise
         session.run(_CLOSING)
 
-    def _check_size(self, session: Session) -> None:
+    def _check_size(self, session: DbaSession) -> None:
         needed = max(map(len, self._statements)) + _PACKET_OVERHEAD
         if needed > int(session.value("SELECT @@SESSION.max_allowed_packet")):
             raise CannotRewindError(
@@ -105,7 +104,7 @@ class Undo:
                 Obstacle.SETTINGS,
             )
 
-    def _check_rows(self, session: Session, *, lock: bool) -> None:
+    def _check_rows(self, session: DbaSession, *, lock: bool) -> None:
         for rows in self._tables:
             if rows.fetch(session, lock=lock) != rows.after:
                 raise CannotRewindError(
@@ -113,7 +112,7 @@ class Undo:
                     Obstacle.ROW_CHANGED,
                 )
 
-    def _run_inverse(self, session: Session) -> None:
+    def _run_inverse(self, session: DbaSession) -> None:
         for done, statement in enumerate(self._statements, 1):
             try:
                 session.run(statement)
@@ -125,7 +124,7 @@ class Undo:
             if not session.dry_run:
                 session.observer.progress("Undone", done, len(self._statements), "events")
 
-    def _check_result(self, session: Session) -> None:
+    def _check_result(self, session: DbaSession) -> None:
         for rows in self._tables:
             if rows.fetch(session, lock=True) != rows.before:
                 raise CannotRewindError(
@@ -139,7 +138,7 @@ def _binlog_statement(events: bytes) -> str:
     return f"BINLOG '{base64.b64encode(events).decode()}'"
 
 
-def _changed_rows(session: Session, transactions: Sequence[Transaction]) -> list[ChangedRows]:
+def _changed_rows(session: DbaSession, transactions: Sequence[Transaction]) -> list[ChangedRows]:
     """Check each change against its table and against the changes before it, and return the rows of each table."""
     maps: dict[TableName, dict[MappedTable, Transaction]] = {}
     for transaction in transactions:
@@ -174,7 +173,7 @@ def _check_change(table: Table, change: RowChange, transaction: Transaction) -> 
             )
 
 
-def _check_binlog_filters(session: Session) -> None:
+def _check_binlog_filters(session: DbaSession) -> None:
     show = "SHOW BINARY LOG STATUS" if not session.is_mariadb and session.version >= (8, 2) else "SHOW MASTER STATUS"
     if any(row["Binlog_Do_DB"] or row["Binlog_Ignore_DB"] for row in session.connection.table(show)):
         raise CannotRewindError(
@@ -183,7 +182,7 @@ def _check_binlog_filters(session: Session) -> None:
         )
 
 
-def _check_settings(session: Session, tables: Sequence[ChangedRows]) -> None:
+def _check_settings(session: DbaSession, tables: Sequence[ChangedRows]) -> None:
     """Refuse the settings whose effects reach beyond the rows that are compared."""
     if not session.is_mariadb:  # MySQL's BINLOG statements use none of the following
         return

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import commit_time
 from kingbus_node.binlog.scan import EVENT_AT
+from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.client.requests import semi_sync_ack
 from kingbus_node.source.entry_builder import Batch, IngestCounters
-from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.store.entry import Entry, Flag
 
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.source.checks import escaped
-from kingbus_node.source.connection import QueryError, SourceConnection
-from kingbus_node.source.errors import Refused
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.metadata import Metadata
 
@@ -41,7 +41,7 @@ class AnonymousMarker:
         return Entry(Kind.STATE, meta=Meta(json=Metadata.gtids_after_anonymous.to(gtids)))
 
 
-def has_anonymous_after(connection: SourceConnection, end: FilePosition) -> bool:
+def has_anonymous_after(connection: ServerConnection, end: FilePosition) -> bool:
     """Return whether a MySQL source still has a transaction without a GTID after `end`, which a dump by GTID may skip.
 
     Only the start of each file is checked, because a change of gtid_mode starts a new file.

@@ -43,10 +43,11 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, Bools, Events, Ints, format_checksum, packet_lengths
 from kingbus_node.binlog.transactions import TransactionTracker
+from kingbus_node.dbserver.client.framing import Frame, Framer
+from kingbus_node.dbserver.errors import StreamError
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.entry_builder import Batch, EntryBuilder, FrameEvents, IngestCounters, PendingEntry
-from kingbus_node.source.errors import Diverged, StreamError, UnexpectedFile
-from kingbus_node.source.framing import Frame, Framer
+from kingbus_node.source.errors import Diverged, UnexpectedFile
 from kingbus_node.source.gtid_reuse import duplicate_error, reappeared_error
 from kingbus_node.source.history import FORMAT_CREATED, LOG_POS, is_same_format
 from kingbus_node.source.names import comes_after, served_name

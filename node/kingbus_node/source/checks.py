@@ -7,7 +7,6 @@ so that a source or a proxy sees nothing unusual. A few extra queries let a refu
 from __future__ import annotations
 
 import contextlib
-import re
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -21,16 +20,15 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.connection import (
-    ER_UNKNOWN_SYSTEM_VARIABLE,
-    QueryError,
-    Row,
-    SourceConnection,
-)
-from kingbus_node.source.errors import Disconnected, OwnReplica, Refused
-from kingbus_node.source.gtid_owned import parse_gtid_owned
-from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.requests import register_slave
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.client.requests import register_slave
+from kingbus_node.dbserver.dialect import version_number
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
+from kingbus_node.dbserver.facts.gtids import parse_gtid_owned
+from kingbus_node.dbserver.facts.variables import ER_UNKNOWN_SYSTEM_VARIABLE
+from kingbus_node.dbserver.queries import Row
+from kingbus_node.source.errors import OwnReplica
 from kingbus_node.util.wakeup import Wakeup
 
 MARIADB_CAPABILITY: Final = 4
@@ -43,9 +41,6 @@ OWN_REPLICA: Final = (
     "is a replica of this cluster, so it has no new transactions. To make it the source, first run STOP REPLICA; "
     "RESET REPLICA ALL on it"
 )
-_VERSION = re.compile(r"\d+(?:\.\d+)*")
-IDENTITY_VARIABLES: Final = {"uuid": "server_uuid", "server_id": "server_id"}
-"""The system variable behind each prefix of `SourceInfo.identity`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,21 +104,8 @@ class SourceInfo:
         return f"uuid:{self.server_uuid}" if self.flavor is Flavor.MYSQL else f"server_id:{self.server_id}"
 
 
-def version_number(version: str) -> tuple[int, ...]:
-    """Return the numbers that a version string starts with: (8, 4, 2) for ``8.4.2-log``."""
-    match = _VERSION.match(version)
-    return tuple(int(part) for part in match[0].split(".")) if match else ()
-
-
-def flavor_of(greeting: str) -> tuple[Flavor, str]:
-    """Return the flavor and version in a handshake. MariaDB before 11 adds the prefix "5.5.5-" for old replicas."""
-    if "mariadb" in greeting.lower():
-        return Flavor.MARIADB, greeting.removeprefix("5.5.5-")
-    return Flavor.MYSQL, greeting
-
-
 def check_and_register(
-    connection: SourceConnection,
+    connection: ServerConnection,
     settings: SourceSettings,
     replica: ReplicaIdentity,
     heartbeat: float,
@@ -135,7 +117,7 @@ def check_and_register(
     `heartbeat`: its period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
     `register`: false for a check beside a running dump, whose entry in SHOW REPLICAS would be replaced.
     """
-    flavor, version = flavor_of(connection.server_version)
+    flavor, version = connection.dialect.flavor, connection.dialect.version_text
     for wanted, why in ((settings.flavor, "source.flavor is"), (log_flavor, "the log holds binlogs of")):
         if wanted not in (None, "auto", flavor):
             raise Refused(f"{connection.endpoint} is {flavor} ({version}), but {why} {wanted}")
@@ -158,7 +140,7 @@ def check_and_register(
 
 
 @contextlib.contextmanager
-def refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
+def refusing_bad_replies(connection: ServerConnection) -> Iterator[None]:
     """Raise Refused in place of the errors that an unexpected reply causes."""
     try:
         yield
@@ -168,7 +150,7 @@ def refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
         raise Refused(f"unexpected reply from the source at {connection.endpoint}: {error}") from error
 
 
-def _check_server(connection: SourceConnection, flavor: Flavor, settings: SourceSettings) -> int:
+def _check_server(connection: ServerConnection, flavor: Flavor, settings: SourceSettings) -> int:
     """Return the source's server_id. Raises Refused if it is this cluster's, or the source writes no binlog files."""
     if flavor is Flavor.MYSQL:
         server_id = int(_value(connection, "SELECT @@GLOBAL.SERVER_ID"))
@@ -189,13 +171,13 @@ def _check_server(connection: SourceConnection, flavor: Flavor, settings: Source
     return server_id
 
 
-def clock_offset_of(connection: SourceConnection) -> float:
+def clock_offset_of(connection: ServerConnection) -> float:
     """Return the source's time minus the local monotonic clock, in seconds."""
     before = time.monotonic()
     return int(float(_value(connection, "SELECT UNIX_TIMESTAMP()"))) - (before + time.monotonic()) / 2
 
 
-def _refuse_replica(connection: SourceConnection, flavor: Flavor, replica: ReplicaIdentity) -> bool:
+def _refuse_replica(connection: ServerConnection, flavor: Flavor, replica: ReplicaIdentity) -> bool:
     """Return whether the source is a running replica. Refuse a replica of this cluster, and one that does not log
     replicated transactions: those would never arrive, and no GTID would reveal the gap.
     """
@@ -211,7 +193,7 @@ def _refuse_replica(connection: SourceConnection, flavor: Flavor, replica: Repli
     return bool(sources)
 
 
-def _running_channels(connection: SourceConnection, flavor: Flavor) -> Sequence[Row]:
+def _running_channels(connection: ServerConnection, flavor: Flavor) -> Sequence[Row]:
     try:
         if flavor is Flavor.MARIADB:  # SHOW SLAVE STATUS would name its source, but needs another privilege
             return [row for row in connection.query("SHOW GLOBAL STATUS LIKE 'Slaves_running'") if row[1] != "0"]
@@ -221,7 +203,7 @@ def _running_channels(connection: SourceConnection, flavor: Flavor) -> Sequence[
         return ()
 
 
-def _check_cluster_chain(connection: SourceConnection, replica: ReplicaIdentity) -> str:
+def _check_cluster_chain(connection: ServerConnection, replica: ReplicaIdentity) -> str:
     """Return the chain of Kingbus clusters that feed the source, or ''. Raises Refused if it includes this cluster."""
     clusters = _variable(connection, "kingbus_clusters") or ""
     if not clusters:
@@ -239,7 +221,7 @@ def _check_cluster_chain(connection: SourceConnection, replica: ReplicaIdentity)
 
 
 def _negotiate_mysql(
-    connection: SourceConnection,
+    connection: ServerConnection,
     settings: SourceSettings,
     replica: ReplicaIdentity,
     heartbeat: int,
@@ -289,7 +271,7 @@ def _negotiate_mysql(
 
 
 def _negotiate_mariadb(
-    connection: SourceConnection,
+    connection: ServerConnection,
     settings: SourceSettings,
     heartbeat: int,
     registration: bytes | None,
@@ -319,7 +301,7 @@ def _negotiate_mariadb(
     )
 
 
-def start_dump(connection: SourceConnection, command: bytes, connect_state: str | None, wakeup: Wakeup) -> DumpSocket:
+def start_dump(connection: ServerConnection, command: bytes, connect_state: str | None, wakeup: Wakeup) -> DumpSocket:
     """Request a dump. `connect_state`: where a MariaDB dump by GTID starts, like a replica's gtid_slave_pos."""
     if connect_state is not None:
         connection.query(f"SET @slave_connect_state='{connect_state}'")
@@ -328,7 +310,7 @@ def start_dump(connection: SourceConnection, command: bytes, connect_state: str 
     return connection.start_dump(command, wakeup)
 
 
-def gtid_position(connection: SourceConnection, file: str, position: int) -> MariadbState | None:
+def gtid_position(connection: ServerConnection, file: str, position: int) -> MariadbState | None:
     """Return MariaDB's GTID position at a binlog position; None if the file or the event boundary does not exist."""
     answer = connection.query(f"SELECT binlog_gtid_pos('{escaped(file)}',{position})")[0][0]
     return None if answer is None else MariadbState.parse(answer)
@@ -338,7 +320,7 @@ def escaped(text: str) -> str:
     return text.replace("\\", "\\\\").replace("'", "\\'")
 
 
-def _value(connection: SourceConnection, sql: str) -> str:
+def _value(connection: ServerConnection, sql: str) -> str:
     """Return the first column of the first row, or '' for NULL. Raises Disconnected if there is no row."""
     rows = connection.query(sql)
     if not rows or not rows[0]:
@@ -346,7 +328,7 @@ def _value(connection: SourceConnection, sql: str) -> str:
     return rows[0][0] or ""
 
 
-def _variable(connection: SourceConnection, name: str) -> str | None:
+def _variable(connection: ServerConnection, name: str) -> str | None:
     try:
         return _value(connection, f"SELECT @@GLOBAL.{name}")
     except QueryError as error:
@@ -355,7 +337,7 @@ def _variable(connection: SourceConnection, name: str) -> str | None:
         raise
 
 
-def _show_variable(connection: SourceConnection, name: str) -> str | None:
+def _show_variable(connection: ServerConnection, name: str) -> str | None:
     rows = connection.query(f"SHOW VARIABLES LIKE '{name}'")
     return rows[0][1] if rows and len(rows[0]) > 1 else None
 

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.connection import Interrupter, SourceConnection
-from kingbus_node.source.errors import Refused, SourceError
+from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
+from kingbus_node.dbserver.errors import Refused, ServerError
 from kingbus_node.source.history import check_identity
 
 logger = logging.getLogger(__name__)
@@ -54,7 +54,7 @@ class CommitMonitor:
         self._identity: str | None = None  # of the connected server, if it was checked
         self._replicas: int | None = None
         self._interrupter = Interrupter()
-        self._connection: SourceConnection | None = None
+        self._connection: ServerConnection | None = None
         self._finished: tuple[int, int] | None = None  # the source's commit counters when a commit was last waiting
         self._since = 0.0
         self._thread = threading.Thread(target=self._run, name="commit-monitor", daemon=True)
@@ -88,7 +88,7 @@ class CommitMonitor:
         endpoint = settings.endpoints[0]
         if self._connection is None or self._connection.endpoint != endpoint or identity not in (None, self._identity):
             self._disconnect()
-            self._connection = SourceConnection.open(
+            self._connection = ServerConnection.open(
                 endpoint, settings, self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
             )
             self._connection.set_timeout(_TIMEOUT)
@@ -98,7 +98,7 @@ class CommitMonitor:
         rows = self._connection.query(_STATUS)
         status = {str(name).lower().replace("master", "source"): int(value or 0) for name, value in rows}
         if "threads_connected" not in status:
-            raise SourceError("the source reports no status variables")
+            raise ServerError("the source reports no status variables")
         if (replicas := status.get("rpl_semi_sync_source_clients")) != self._replicas:
             self._replicas = replicas
             self._on_replicas()

@@ -14,19 +14,20 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.identity import STRIDE
 from kingbus_node.source.anonymous import has_anonymous_after
 from kingbus_node.source.checks import (
     ReplicaIdentity,
     SourceInfo,
     check_and_register,
-    flavor_of,
     gtid_position,
     refusing_bad_replies,
     start_dump,
 )
-from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.dump import DumpContext, OpenedDump
-from kingbus_node.source.errors import OtherServer, Refused
+from kingbus_node.source.errors import OtherServer
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_reuse import refuse_reused_gtid
 from kingbus_node.source.history import binlog_end, server_identity
@@ -43,8 +44,6 @@ from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
 
-STRIDE: Final = 1_000_000
-"""Each MariaDB connection uses the configured server_id plus a random multiple of this number."""
 _STRIDES: Final = 4_000
 _IDS: Final = 1 << 32
 """The number of possible server_ids. With id 0, a dump stops at the binlog's end."""
@@ -81,13 +80,13 @@ class Connector:
         self._wanted = itertools.repeat(identity, _TRIES_FOR_WANTED)
 
     def open(self, endpoint: Address) -> OpenedDump:
-        """Request a dump. The log must have no open transaction and no uncommitted entry. Raises SourceError."""
+        """Request a dump. The log must have no open transaction and no uncommitted entry. Raises ServerError."""
         context, settings, log, interrupter = self._context, self._settings, self._log, self._context.interrupter
-        with closing(SourceConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track)) as connection:
+        with closing(ServerConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track)) as connection:
             if (wanted := next(self._wanted, None)) and wanted != server_identity(connection):
                 raise OtherServer(f"{endpoint} did not lead to {wanted}")
             self._wanted = iter(())
-            replica = self._replica_identity(flavor_of(connection.server_version)[0])
+            replica = self._replica_identity(connection.dialect.flavor)
             info = check_and_register(connection, settings, replica, context.heartbeat, log.state.flavor)
             switch = None if self._switch is None or self._switch.is_committed(log.state.metadata) else self._switch
             same = source_identity(log.state) == info.identity and switch is None
@@ -114,7 +113,7 @@ class Connector:
             link = start_dump(connection, plan.command, plan.connect_state, context.wakeup)
             return OpenedDump(link, info, plan, changes)
 
-    def _plan(self, connection: SourceConnection, info: SourceInfo, server_id: int, switch: Switch | None) -> Plan:
+    def _plan(self, connection: ServerConnection, info: SourceInfo, server_id: int, switch: Switch | None) -> Plan:
         """Plan the dump by GTID if that cannot miss a transaction, and else by position."""
         log, state, start = self._log, self._log.state, self._settings.start
         file_is_gone = self._purged_file == (info.identity, state.file_id)
@@ -147,7 +146,7 @@ class Connector:
         info = self._context.status.info
         self._purged_file = None if info is None else (info.identity, self._log.state.file_id)
 
-    def _new_variables(self, connection: SourceConnection, info: SourceInfo, *, same: bool) -> SourceVariables | None:
+    def _new_variables(self, connection: ServerConnection, info: SourceInfo, *, same: bool) -> SourceVariables | None:
         """Read the variables of a new or changed source, so that the log has them before that source's first event."""
         state = self._log.state
         if same and state.metadata.source == source_metadata(info, state):
@@ -175,7 +174,7 @@ class Connector:
         return replace(self._replica, server_id=server_id % _IDS or STRIDE)
 
 
-def _binlog_end(connection: SourceConnection) -> FilePosition:
+def _binlog_end(connection: ServerConnection) -> FilePosition:
     try:
         return binlog_end(connection)
     except (QueryError, Refused) as error:

@@ -15,23 +15,18 @@ from typing import Final, NamedTuple, NoReturn
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.client.connection import Interrupter
+from kingbus_node.dbserver.client.framing import Buffers, Framer
+from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.errors import Disconnected, DumpError, Stopped, StreamError
 from kingbus_node.source.acknowledger import Acknowledger
 from kingbus_node.source.anonymous import AnonymousMarker
 from kingbus_node.source.batch import Batcher
 from kingbus_node.source.checks import (
     SourceInfo,
 )
-from kingbus_node.source.connection import Interrupter
-from kingbus_node.source.errors import (
-    Disconnected,
-    Diverged,
-    DumpError,
-    Stopped,
-    StreamError,
-)
-from kingbus_node.source.framing import Buffers, Framer
+from kingbus_node.source.errors import Diverged
 from kingbus_node.source.gtid_gaps import describe_purged
-from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.proposal_queue import ProposalQueue, Proposer
 from kingbus_node.source.refusals import classify

@@ -11,7 +11,7 @@ import numpy as np
 from kingbus_node.binlog.constants import Buffer, Flavor
 from kingbus_node.binlog.executed import executed_set
 from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, PACKET_HEADER, Events, Ints, Offsets
-from kingbus_node.source.framing import Frame, Framer
+from kingbus_node.dbserver.client.framing import Frame, Framer
 from kingbus_node.store.entry import NO_META, WHOLE, Entry, Flag, Kind, Meta, SourceFile
 
 

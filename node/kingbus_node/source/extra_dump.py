@@ -16,12 +16,13 @@ from kingbus_node.binlog.event import MariadbGtidEvent, Rotate
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source import checks, requests
+from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.client.connection import ER_SPECIFIC_ACCESS_DENIED, Interrupter, ServerConnection
+from kingbus_node.dbserver.client.framing import Buffers, Framer
+from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.errors import Disconnected, DumpError, QueryError, Refused, Stopped
+from kingbus_node.source import checks
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
-from kingbus_node.source.connection import ER_SPECIFIC_ACCESS_DENIED, Interrupter, QueryError, SourceConnection
-from kingbus_node.source.errors import Disconnected, DumpError, Refused, Stopped
-from kingbus_node.source.framing import Buffers, Framer
-from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.refusals import classify
 from kingbus_node.util.addresses import Address
 
@@ -46,9 +47,9 @@ class ExtraDumps:
     def read(
         self, command: bytes, connect_state: str | None = None, *, has_checksum: bool = False
     ) -> Iterator[Iterator[tuple[memoryview, bool]]]:
-        """Request a dump, and provide its events as `read_events` does. Raises SourceError."""
+        """Request a dump, and provide its events as `read_events` does. Raises ServerError."""
         settings, wakeup = self.settings.model_copy(update={"semi_sync": False}), self.interrupter.wakeup
-        with closing(SourceConnection.open(self.endpoint, settings, wakeup)) as connection:
+        with closing(ServerConnection.open(self.endpoint, settings, wakeup)) as connection:
             checks.check_and_register(connection, settings, self.replica, _TIMEOUT, self.flavor)
             with closing(checks.start_dump(connection, command, connect_state, wakeup)) as link:
                 yield read_events(link, self.interrupter.stopped, has_checksum=has_checksum)
@@ -58,7 +59,7 @@ def read_events(
     link: DumpSocket, stopping: threading.Event, *, has_checksum: bool = False, seconds: float = _TIMEOUT
 ) -> Iterator[tuple[memoryview, bool]]:
     """Yield each event, valid until the next, and whether it has a checksum. Ends after `seconds`.
-    `has_checksum` applies before the first FORMAT_DESCRIPTION. Raises SourceError when the dump ends.
+    `has_checksum` applies before the first FORMAT_DESCRIPTION. Raises ServerError when the dump ends.
     """
     framer = Framer(semi_sync=False, buffers=Buffers(_BLOCK))
     deadline = time.monotonic() + seconds
@@ -81,7 +82,7 @@ def read_events(
             link.wait(deadline - time.monotonic())
 
 
-def with_purged(connection: SourceConnection, info: SourceInfo, dumps: ExtraDumps) -> SourceInfo:
+def with_purged(connection: ServerConnection, info: SourceInfo, dumps: ExtraDumps) -> SourceInfo:
     """Return `info` with the GTIDs that a MariaDB source has purged."""
     if info.flavor is Flavor.MYSQL:
         return info
@@ -97,7 +98,7 @@ def with_purged(connection: SourceConnection, info: SourceInfo, dumps: ExtraDump
     return info if before is None else replace(info, purged=before, first=first)
 
 
-def _query_oldest_file(connection: SourceConnection) -> tuple[str, MariadbGtid | None]:
+def _query_oldest_file(connection: ServerConnection) -> tuple[str, MariadbGtid | None]:
     """Return the oldest binlog file's name and first GTID; '' and None if the account lacks the privilege."""
     try:
         rows = connection.query("SHOW BINARY LOGS")
@@ -118,7 +119,7 @@ def _query_oldest_file(connection: SourceConnection) -> tuple[str, MariadbGtid |
 
 def _read_oldest_file(dumps: ExtraDumps, checksum: ChecksumAlgorithm) -> tuple[str, MariadbGtid | None]:
     """Return the name of a MariaDB server's oldest binlog file, and the GTID at its start if there is one.
-    `checksum`: the server's binlog_checksum. Raises SourceError or BinlogError.
+    `checksum`: the server's binlog_checksum. Raises ServerError or BinlogError.
     """
     name = ""
     # With server id 0, a dump ends at the end of the binlog, and replaces no other dump.

@@ -10,8 +10,9 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import event_of, format_checksum
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.errors import Diverged, Refused
+from kingbus_node.source.errors import Diverged
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.readable import ReadableLog

@@ -29,9 +29,10 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
-from kingbus_node.source import requests
+from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.errors import ServerError, Stopped
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.errors import Diverged, SourceError, Stopped
+from kingbus_node.source.errors import Diverged
 from kingbus_node.source.extra_dump import ExtraDumps
 from kingbus_node.source.gtid_gaps import connect_state_for, domains_behind
 from kingbus_node.store.readable import ReadableLog, data_entries
@@ -75,7 +76,7 @@ def refuse_reused_gtid(log: ReadableLog, head: bytes, info: SourceInfo, dumps: E
             return
     except Stopped:
         raise
-    except (SourceError, BinlogError) as error:
+    except (ServerError, BinlogError) as error:
         logger.info("cannot compare the log's newest transaction with the source: %s", error)
         return
     raise Diverged(

@@ -11,15 +11,17 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADER_LENGTH, EventType, Flavor
+from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADER_LENGTH, EventType
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source import requests
-from kingbus_node.source.checks import IDENTITY_VARIABLES, MARIADB_CAPABILITY, flavor_of
-from kingbus_node.source.connection import QueryError, SourceConnection
-from kingbus_node.source.errors import Disconnected, Diverged, DumpError, Refused
+from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.errors import Disconnected, DumpError, QueryError, Refused
+from kingbus_node.dbserver.facts.identity import IDENTITY_VARIABLES
+from kingbus_node.source.checks import MARIADB_CAPABILITY
+from kingbus_node.source.errors import Diverged
 from kingbus_node.source.extra_dump import HEAD_EVENTS, read_events
-from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.refusals import FATAL_READING_BINLOG
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
@@ -43,14 +45,14 @@ class Fingerprint:
 
 def check_fingerprint(endpoint: Address, settings: SourceSettings, identity: str, wanted: Fingerprint) -> None:
     """Fetch the events of `wanted` from the server `identity`, and raise Diverged unless it has the same bytes.
-    Raises another `SourceError` if it cannot be asked.
+    Raises another `ServerError` if it cannot be asked.
     """
     # COM_BINLOG_DUMP has 32 bits for the position. Beyond those, the FORMAT_DESCRIPTION must do.
     position = wanted.position if wanted.position < 1 << 32 else FIRST_POSITION
     command = requests.binlog_dump(wanted.file, position, int(DumpFlag.NON_BLOCK), _NO_SERVER_ID)
     with (
         closing(Wakeup()) as wakeup,
-        closing(SourceConnection.open(endpoint, settings, wakeup, timeout=_TIMEOUT)) as connection,
+        closing(ServerConnection.open(endpoint, settings, wakeup, timeout=_TIMEOUT)) as connection,
     ):
         connection.set_timeout(_TIMEOUT)
         check_identity(connection, identity)
@@ -94,20 +96,20 @@ def _stable_fields(event: bytes) -> bytes:
     return bytes(changed)
 
 
-def check_identity(connection: SourceConnection, identity: str) -> None:
+def check_identity(connection: ServerConnection, identity: str) -> None:
     """Raise Refused unless `connection` leads to the server with this `SourceInfo.identity`."""
     found = server_identity(connection)
     if identity != found:
         raise Refused(f"{connection.endpoint} leads to several servers: expected {identity}, found {found}")
 
 
-def server_identity(connection: SourceConnection) -> str:
+def server_identity(connection: ServerConnection) -> str:
     """Return the `SourceInfo.identity` of the server that `connection` leads to."""
-    kind = "uuid" if flavor_of(connection.server_version)[0] is Flavor.MYSQL else "server_id"
+    kind = "uuid" if connection.dialect.has_server_uuid else "server_id"
     return f"{kind}:{connection.query(f'SELECT LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})')[0][0]}"
 
 
-def binlog_end(connection: SourceConnection) -> FilePosition:
+def binlog_end(connection: ServerConnection) -> FilePosition:
     """Return the position at which the server's binlog ends. The account needs REPLICATION CLIENT."""
     try:
         rows = connection.query("SHOW BINARY LOG STATUS")

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import TypeAlias
 
+from kingbus_node.dbserver.client.link import DumpSocket
 from kingbus_node.source.acknowledger import Acknowledger
 from kingbus_node.source.batch import Batcher
 from kingbus_node.source.entry_builder import Batch
-from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.store.entry import Entry
 

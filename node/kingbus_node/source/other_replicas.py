@@ -18,8 +18,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.source.checks import SourceInfo, escaped
-from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
 
@@ -52,7 +53,7 @@ class SemiSync:
         return max(0, self.needed - self.clients)
 
 
-def read_semi_sync(connection: SourceConnection) -> SemiSync:
+def read_semi_sync(connection: ServerConnection) -> SemiSync:
     """Observe the source's semi-sync. A server that cannot show it, such as a Kingbus node, never waits."""
     try:
         variables = _show_semi_sync(connection, "VARIABLES")
@@ -67,17 +68,17 @@ def read_semi_sync(connection: SourceConnection) -> SemiSync:
     return SemiSync(int(needed), int(status["clients"]), int(status.get("wait_sessions", 0)) > 0)
 
 
-def _show_semi_sync(connection: SourceConnection, what: str) -> dict[str, str]:
+def _show_semi_sync(connection: ServerConnection, what: str) -> dict[str, str]:
     """Return the source-side variables or status, by the part of the name that both of MySQL's plugins share."""
     rows = connection.query(f"SHOW GLOBAL {what} LIKE 'rpl_semi_sync_%'")
     names = ((str(name).lower().replace("_master_", "_source_"), value or "") for name, value in rows)
     return {name.removeprefix("rpl_semi_sync_source_"): value for name, value in names}
 
 
-def enough_other_replicas(connection: SourceConnection, cluster_uuid: str = "", *, all_marked: bool = False) -> int:
+def enough_other_replicas(connection: ServerConnection, cluster_uuid: str = "", *, all_marked: bool = False) -> int:
     """Return the number of the source's other semi-sync replicas if they alone satisfy it, and otherwise 0.
 
-    `connection` must use the nodes' account. `all_marked`: each dump of the cluster holds a lock. Raises SourceError.
+    `connection` must use the nodes' account. `all_marked`: each dump of the cluster holds a lock. Raises ServerError.
     """
     try:
         # A dump holds its lock for longer than the source counts it. Look before and after, as one may begin or end.
@@ -92,7 +93,7 @@ def enough_other_replicas(connection: SourceConnection, cluster_uuid: str = "", 
     return others if others >= source.needed else 0
 
 
-def _own_dumps(connection: SourceConnection, cluster_uuid: str, *, all_marked: bool) -> int:
+def _own_dumps(connection: ServerConnection, cluster_uuid: str, *, all_marked: bool) -> int:
     """Return how many dumps may be those of Kingbus. A lock of `connection` itself has no dump yet."""
     names = [*_lock_names(_SHARED), *(_lock_names(cluster_uuid) if cluster_uuid else ())]
     held = " + ".join(f"IFNULL(IS_USED_LOCK({name}) <> CONNECTION_ID(), 0)" for name in names)
@@ -104,7 +105,7 @@ def _lock_names(group: str) -> list[str]:
     return [f"'kingbus.dump.{escaped(group)}.{number}'" for number in range(_LOCKS)]
 
 
-def _mark(connection: SourceConnection, group: str) -> str | None:
+def _mark(connection: ServerConnection, group: str) -> str | None:
     """Take the first free lock of `group`, and return its name as SQL; None if there is none, or no named locks."""
     names = _lock_names(group)
     attempts = " ".join(f"WHEN GET_LOCK({name}, 0) THEN {number}" for number, name in enumerate(names))
@@ -121,10 +122,10 @@ def may_stop_acknowledging(settings: SourceSettings) -> bool:
 
 
 def settle_semi_sync(
-    connection: SourceConnection, info: SourceInfo, settings: SourceSettings, metadata: Metadata, *, all_marked: bool
+    connection: ServerConnection, info: SourceInfo, settings: SourceSettings, metadata: Metadata, *, all_marked: bool
 ) -> tuple[SourceInfo, Changes]:
     """Mark a connection that has negotiated semi-sync, or withdraw it if other replicas are to acknowledge.
-    Return the connection's properties afterwards, and what the log must remember. Raises SourceError.
+    Return the connection's properties afterwards, and what the log must remember. Raises ServerError.
     """
     is_optional = may_stop_acknowledging(settings)
     others = metadata.other_acknowledgers if is_optional or not settings.semi_sync else 0

@@ -15,6 +15,7 @@ from contextlib import closing
 from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.errors import Cause, Disconnected, LoginRefused, Refused, ServerError, Stopped, StreamError
 from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
 from kingbus_node.source.batch import TARGET
 from kingbus_node.source.checks import (
@@ -22,19 +23,7 @@ from kingbus_node.source.checks import (
 )
 from kingbus_node.source.connector import Connector
 from kingbus_node.source.dump import Dump, DumpContext
-from kingbus_node.source.errors import (
-    Cause,
-    Disconnected,
-    Diverged,
-    LoginRefused,
-    OtherServer,
-    PositionGone,
-    Refused,
-    SourceError,
-    Stopped,
-    StreamError,
-    UnexpectedFile,
-)
+from kingbus_node.source.errors import Diverged, OtherServer, PositionGone, UnexpectedFile
 from kingbus_node.source.live import Lender
 from kingbus_node.source.proposal_queue import Proposer
 from kingbus_node.source.settings import Switch
@@ -203,7 +192,7 @@ class SourceReader:
         except Refused as error:
             advice = _advice(error, endpoint, by_position=self._connector.by_position)
             self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, error.cause)
-        except (SourceError, CorruptLogError) as error:  # another node may have an intact copy of the log
+        except (ServerError, CorruptLogError) as error:  # another node may have an intact copy of the log
             self._corrupt = isinstance(error, StreamError)
             if self._is_reconnecting and isinstance(error, Disconnected):
                 self.tracker.set_state(SourceState.CONNECTING)

@@ -9,15 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kingbus_node.source.errors import (
-    Cause,
-    Disconnected,
-    Diverged,
-    DumpError,
-    PositionGone,
-    Refused,
-    SourceError,
-)
+from kingbus_node.dbserver.errors import Cause, Disconnected, DumpError, Refused, ServerError
+from kingbus_node.source.errors import Diverged, PositionGone
 
 FATAL_READING_BINLOG: Final = 1236
 ANONYMOUS_WHILE_ON: Final = (
@@ -31,7 +24,7 @@ _TRANSIENT_ERRORS: Final = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1317, 
 _MISSING = re.compile(r"the missing transactions are '([^']*)'")
 
 
-def classify(error: DumpError, *, by_position: bool, purged: str = "") -> SourceError:
+def classify(error: DumpError, *, by_position: bool, purged: str = "") -> ServerError:
     """Convert `error` to the error class for its remedy. `by_position`: the dump was requested by file and position.
     `purged`: the GTIDs to report as missing after a purge. MySQL's error lists them, but MariaDB's does not.
     """

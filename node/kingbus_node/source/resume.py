@@ -36,9 +36,11 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON, FilePosition
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK, PACKET_HEADER, event_of
-from kingbus_node.source import requests
-from kingbus_node.source.checks import SourceInfo, version_number
-from kingbus_node.source.errors import Cause, Diverged, Refused
+from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.dialect import version_number
+from kingbus_node.dbserver.errors import Cause, Refused
+from kingbus_node.source.checks import SourceInfo
+from kingbus_node.source.errors import Diverged
 from kingbus_node.source.gtid_gaps import (
     connect_state_for,
     deleted_domains,

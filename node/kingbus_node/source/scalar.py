@@ -30,8 +30,8 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
 from kingbus_node.binlog.statements import BEGIN, COMMIT, statement_kind
 from kingbus_node.binlog.transactions import BODY_EVENTS
-from kingbus_node.source.requests import SEMI_SYNC_MAGIC
-from kingbus_node.source.semisync import PREFIX
+from kingbus_node.dbserver.client.requests import SEMI_SYNC_MAGIC
+from kingbus_node.dbserver.client.semisync import PREFIX
 from kingbus_node.util.crc import crc32
 
 SCALAR_BYTES: Final = 64 << 10

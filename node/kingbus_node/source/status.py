@@ -9,11 +9,11 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
+from kingbus_node.dbserver.client.compression import UNCOMPRESSED
+from kingbus_node.dbserver.errors import Cause
 from kingbus_node.source.batch import Batcher
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.compression import UNCOMPRESSED
 from kingbus_node.source.entry_builder import IngestCounters
-from kingbus_node.source.errors import Cause
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Final
 
-from kingbus_node.source.connection import QueryError, SourceConnection
-from kingbus_node.source.errors import Refused
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.store.source_variables import NODE_VARIABLES, SourceVariables, VariableValue
 
 Listing = dict[str, str]
@@ -42,15 +42,15 @@ _PUBLIC: Final = frozenset(
 """The settings that the patterns above would withhold by mistake."""
 
 
-def list_globals(connection: SourceConnection) -> Listing:
-    """Return SHOW GLOBAL VARIABLES. Raises SourceError."""
+def list_globals(connection: ServerConnection) -> Listing:
+    """Return SHOW GLOBAL VARIABLES. Raises ServerError."""
     # A global sql_select_limit would cut the list short. `read_variables` needs the time zone.
     connection.query("SET SESSION sql_select_limit = 18446744073709551615, SESSION time_zone = 'SYSTEM'")
     return _list(connection, "GLOBAL")
 
 
-def read_variables(connection: SourceConnection, listing: Listing) -> SourceVariables:
-    """Return the source's variables as the log stores them. `listing`: from `list_globals`. Raises SourceError."""
+def read_variables(connection: ServerConnection, listing: Listing) -> SourceVariables:
+    """Return the source's variables as the log stores them. `listing`: from `list_globals`. Raises ServerError."""
     session_only = {name: text for name, text in _list(connection, "SESSION").items() if name not in listing}
     return SourceVariables(
         _typed_values(connection, "GLOBAL", listing),
@@ -85,7 +85,7 @@ def row_logging_warnings(variables: SourceVariables | None) -> tuple[str, ...]:
     )
 
 
-def _list(connection: SourceConnection, scope: str) -> Listing:
+def _list(connection: ServerConnection, scope: str) -> Listing:
     rows = connection.query(f"SHOW {scope} VARIABLES")
     if not 0 < len(rows) <= _MAX_VARIABLES or len(rows[0]) != 2:
         raise Refused(f"the source at {connection.endpoint} gave an invalid answer to SHOW {scope} VARIABLES")
@@ -93,7 +93,7 @@ def _list(connection: SourceConnection, scope: str) -> Listing:
     return {name: text for name, text in listing.items() if _NAME.fullmatch(name)}
 
 
-def _typed_values(connection: SourceConnection, scope: str, listing: Listing) -> dict[str, VariableValue]:
+def _typed_values(connection: ServerConnection, scope: str, listing: Listing) -> dict[str, VariableValue]:
     """Convert a listing to typed values. SHOW cannot tell NULL from '' or a Boolean from an enumeration; SELECT can."""
     kept = {name: text for name, text in listing.items() if not is_withheld(name, text)}
     selected = _select(connection, scope, [name for name, text in kept.items() if text in ("", *_SWITCH)])
@@ -110,7 +110,7 @@ def _value(shown: str, selected: str | None) -> VariableValue:
     return float(shown) if _DOUBLE.fullmatch(shown) else shown
 
 
-def _select(connection: SourceConnection, scope: str, names: Sequence[str]) -> Mapping[str, str | None]:
+def _select(connection: ServerConnection, scope: str, names: Sequence[str]) -> Mapping[str, str | None]:
     """Select variables in as few statements as possible. Those that the account may not read are left out."""
     if not names:
         return {}
@@ -124,7 +124,7 @@ def _select(connection: SourceConnection, scope: str, names: Sequence[str]) -> M
     return dict(zip(names, rows[0], strict=False)) if rows else {}
 
 
-def utc_offset(connection: SourceConnection) -> int:
+def utc_offset(connection: ServerConnection) -> int:
     """Return by how many seconds the source's SYSTEM time zone is ahead of UTC. Call `list_globals` first."""
     rows = connection.query("SELECT NOW(), UTC_TIMESTAMP()")
     try:

@@ -23,14 +23,14 @@ from support.tools import mariadb_backup
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import RELEASES, ensure
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.provision.dump import Dump
-from kingbus_node.provision.errors import ProvisionError
-from kingbus_node.provision.login import Login
 from kingbus_node.util.addresses import Address
 
 ROWS = re.compile(rb"\((\d+),'counted'\)")
@@ -199,7 +199,7 @@ def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
             chunks = dump.chunks(1 << 30)
             next(chunks)  # all of it, so that the tool itself cannot notice
             site.source.sql(statement)
-            with pytest.raises(ProvisionError, match=reason):
+            with pytest.raises(OperationError, match=reason):
                 next(chunks)
     site.source.sql("DROP TABLE shop.`odd ``é`")  # mariadb-backup cannot quote that name
     with site.dump() as dump:

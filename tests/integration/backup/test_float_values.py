@@ -8,10 +8,10 @@ import subprocess
 import pytest
 from support.servers.chain import SOURCE
 
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_file import DumpFile
-from kingbus_node.provision.login import Login
 from kingbus_node.util.addresses import Address
 
 KEYS = {

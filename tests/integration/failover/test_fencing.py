@@ -9,20 +9,22 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from unittest.mock import Mock
 
 import pymysql
 import pytest
-from pymysql.cursors import DictCursor
 from support.failover.faults import prestop, promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, has_waiting_commit, wait_unprotected_reason
 from support.servers.documents import statements
 
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.executor import RealExecutor
+from kingbus_node.dbserver.managed.base import ClusterIdentity
+from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
-from kingbus_node.failover.server.mysql import MysqlServer
+from kingbus_node.util.addresses import Address
 
 
 @pytest.mark.long(but=MYSQL)
@@ -102,14 +104,14 @@ def test_the_old_semi_sync_plugin_protects_a_source(begin):
 def start_time_with_clock_steps(server, step):
     """Poll a server whose clock moves by `step` seconds before each statement, and return the start time found."""
     clock = itertools.count(int(time.time()), step)
-    with closing(server.connect()) as connection, connection.cursor(DictCursor) as cursor:
 
-        def table(sql):
-            cursor.execute(f"SET timestamp = {next(clock)}")
-            cursor.execute(sql)
-            return [{name: value if value is None else str(value) for name, value in row.items()} for row in cursor]
+    class SteppingClock(RealExecutor):
+        def query(self, sql):
+            super().query(f"SET timestamp = {next(clock)}")
+            return super().query(sql)
 
-        return MysqlServer(Mock(table=table)).poll().unproven_boot
+    with closing(Login("root").connect(Address("127.0.0.1", server.port))) as connection:
+        return managed_server(SteppingClock(connection), ClusterIdentity()).poll().unproven_boot
 
 
 def test_server_that_ignores_persisted_settings_is_not_protected(begin, mysql, monkeypatch):

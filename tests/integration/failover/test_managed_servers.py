@@ -13,11 +13,11 @@ from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Failover, SourceSettings
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, START_FENCED, accounts
-from kingbus_node.failover.server.base import ManagedServer
-from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.util.addresses import Address
 
 
@@ -105,7 +105,7 @@ def test_missing_definer_privilege_is_named_for_the_release(pool, tmp_path):
     server.sql(*accounts(server.binaries), f"REVOKE SET_USER_ID ON *.* FROM {ADMIN_USER}")
     with managed(server, tmp_path) as admin:
         (blocker,) = admin.poll().blockers
-    assert "GRANT SET_USER_ID ON *.* is missing" in blocker
+    assert blocker.endswith(f"GRANT SET_USER_ID ON *.* TO `{ADMIN_USER}`@`%`")
 
 
 def test_poll_does_not_crash_mysql_while_a_dump_replaces_its_system_tables(pool, tmp_path):

@@ -16,10 +16,10 @@ from support.servers.shell import Shell
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.dialect import old_variable
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.base import old_variable
 
 OWN_LINES = """
 event_scheduler = ON

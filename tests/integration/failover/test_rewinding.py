@@ -35,10 +35,10 @@ from support.failover.testbed import MARIADB, CommandRefused, channel
 from support.servers.raw import dumping, file_command, read_packet
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.managed.status import PROVISION_LOCK
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.status import PROVISION_LOCK
 from kingbus_node.rewind import errant
 from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.server import Server

@@ -13,13 +13,13 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
 from kingbus_node.cli.prepare import WORK_LEFT
 from kingbus_node.config.loader import load
+from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.prepare import steps
-from kingbus_node.provision.errors import ProvisionError
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
 CONFIGURATION = Path("cluster/kingbus.yaml")
@@ -124,7 +124,7 @@ def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatc
     source.restart_with("")
 
     def time_out(*_):
-        raise ProvisionError("a transaction did not end")
+        raise OperationError("a transaction did not end")
 
     with monkeypatch.context() as patch:
         patch.setattr(steps, "enable_gtids", time_out)

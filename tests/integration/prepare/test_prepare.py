@@ -18,13 +18,13 @@ from support.servers.stock import StockServer, option_lines
 from kingbus_node.cli import main
 from kingbus_node.cli.prepare import WORK_LEFT
 from kingbus_node.config.loader import load
+from kingbus_node.dbserver.client.auth_plugins import pinned_keys
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.managed.status import PROVISION_LOCK
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.status import PROVISION_LOCK
-from kingbus_node.provision.session import Session
-from kingbus_node.source.login import pinned_keys
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
 KILLED = 137
@@ -73,19 +73,19 @@ def accounts(server: Server) -> list[str]:
 
 def record_statements(monkeypatch) -> list[str]:
     """Return the list that gets the statements of real runs."""
-    statements, run = [], Session.run
+    statements, run = [], DbaSession.run
 
     def recording(session, *batch, **options):
         statements.extend(batch)
         run(session, *batch, **options)
 
-    monkeypatch.setattr(Session, "run", recording)
+    monkeypatch.setattr(DbaSession, "run", recording)
     return statements
 
 
 def die_after_each_new_batch(monkeypatch) -> set[object]:
     """End the command after each batch that no earlier run has sent, and return the set that gets these."""
-    sent, run = set(), Session.run
+    sent, run = set(), DbaSession.run
 
     def dying(session, *batch, **options):
         run(session, *batch, **options)
@@ -93,7 +93,7 @@ def die_after_each_new_batch(monkeypatch) -> set[object]:
             sent.add((session.address, batch))
             raise SystemExit(KILLED)
 
-    monkeypatch.setattr(Session, "run", dying)
+    monkeypatch.setattr(DbaSession, "run", dying)
     return sent
 
 

@@ -14,12 +14,12 @@ from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels
 from support.servers.workload import Workload
 
+from kingbus_node.dbserver.dba.errors import Reason
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.provision import clone
-from kingbus_node.provision.errors import Reason
-from kingbus_node.provision.session import Session
 
 SEMI_SYNC = "SELECT plugin_status FROM information_schema.plugins WHERE plugin_name = 'rpl_semi_sync_source'"
 MYSQL = [pytest.param(name, marks=[pytest.mark.long] * (name != "mysql-8.4")) for name in RELEASES if "mysql" in name]
@@ -141,7 +141,7 @@ def test_refusals_and_a_dry_run_change_nothing_and_the_real_run_has_that_sql(sho
     printed = shop.add(server, *shop.dumping(), "--dry-run").stdout
     assert (state(server), state(source)) == (before, donor_before)
     assert f"'{REPLICATION_PASSWORD}'" not in printed
-    with mock.patch.object(Session, "run", autospec=True, side_effect=Session.run) as run:
+    with mock.patch.object(DbaSession, "run", autospec=True, side_effect=DbaSession.run) as run:
         shop.add(server, *shop.dumping())
     executed = [f"{sql};" for call in run.call_args_list for sql in call.args[1:] if not EVENT_SQL.match(sql)]
     printed = printed.replace("<password>", REPLICATION_PASSWORD).replace("<GTIDs of the dump>", executed_gtids(source))

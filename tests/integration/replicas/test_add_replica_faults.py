@@ -15,12 +15,12 @@ from support.servers.adding_replicas import Shop, address, reason_of, supervised
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels
 
+from kingbus_node.dbserver.dba.errors import Reason
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.provision import attach, clone, cluster, replica
-from kingbus_node.provision.errors import Reason
-from kingbus_node.provision.session import Session
 
 BOTH = ["mariadb-10.11", pytest.param("mysql-8.4", marks=pytest.mark.long)]
 
@@ -36,16 +36,16 @@ def shop(request: pytest.FixtureRequest, module_pool: Pool) -> Shop:
 
 def add_with_kills(shop: Shop, server: Server, *options: str) -> int:
     """Let each run send one more batch of statements than the last before it is killed. Return the number of kills."""
-    real_run = Session.run
+    real_run = DbaSession.run
     for allowed in itertools.count():
         left = iter(range(allowed))
 
-        def run_or_die(session: Session, *statements: str, left=left, **limits: float) -> None:
+        def run_or_die(session: DbaSession, *statements: str, left=left, **limits: float) -> None:
             if statements and next(left, None) is None:
                 raise Killed
             real_run(session, *statements, **limits)
 
-        with suppress(Killed), mock.patch.object(Session, "run", run_or_die):
+        with suppress(Killed), mock.patch.object(DbaSession, "run", run_or_die):
             shop.add(server, *options)
             break
     return allowed

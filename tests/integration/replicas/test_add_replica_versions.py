@@ -10,7 +10,7 @@ from support.servers.adding_replicas import STOCK_MYSQL, Shop, address, reason_o
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import reason
 
-from kingbus_node.provision.errors import Reason
+from kingbus_node.dbserver.dba.errors import Reason
 
 pytestmark = pytest.mark.long
 

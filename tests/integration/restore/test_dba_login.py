@@ -10,8 +10,8 @@ import pytest
 from support.clusters.certificates import Authority
 from support.servers.fixtures import Pool
 
-from kingbus_node.provision.login import ClientProgram, Login
-from kingbus_node.source.errors import SourceError
+from kingbus_node.dbserver.dba.login import ClientProgram, Login
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.util.addresses import Address
 
 PASSWORD = "s3 #\"'\\x"
@@ -44,7 +44,7 @@ def test_connection_and_client_program_use_the_files_login_and_tls(pool: Pool, t
         try:
             with closing(login.connect(address)) as connection:
                 return connection.query(WHO)[0][0], by_program
-        except SourceError:
+        except ServerError:
             return "", by_program
 
     for mode in ("VERIFY_CA", "VERIFY_IDENTITY"):

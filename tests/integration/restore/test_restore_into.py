@@ -17,18 +17,18 @@ from support.servers.fixtures import Pool
 from support.servers.restoring_into import RELEASES, ArchivedSource, channels, reason
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.dbserver.managed.status import PROVISION_LOCK
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.status import PROVISION_LOCK
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
-from kingbus_node.provision.session import Session
 from kingbus_node.restore import into as restore_into
 from kingbus_node.serve.supervisor import Supervisor
-from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
 
 EVENT = "CREATE EVENT shop.{} ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' {} DO DELETE FROM shop.log"
@@ -61,7 +61,7 @@ def settings(server: Server):
 def interrupt_at(step: str, least: int = 0):
     def on_progress(what: str, done: int, _total: int) -> None:
         if what == step and done >= least:
-            raise ProvisionError("interrupted", Reason.INTERRUPTED)
+            raise OperationError("interrupted", Reason.INTERRUPTED)
 
     return on_progress
 
@@ -128,7 +128,7 @@ class Accident(ArchivedSource):
     def loaded_server(self) -> Server:
         """Return the shared server, with the first backup loaded by hand."""
         server = self.empty_server()
-        with closing(Session(Login("root"), Address("127.0.0.1", server.port))) as session:
+        with closing(DbaSession(Login("root"), Address("127.0.0.1", server.port))) as session:
             session.run("DROP TABLE IF EXISTS mysql.kingbus_skipped_gtids")
             session.reset_gtids()
         client = [server.binaries.dump.parent / server.flavor, "--no-defaults", "--comments", "-uroot", "-h127.0.0.1"]
@@ -240,7 +240,7 @@ def test_corrupt_backup_gives_way_to_an_older_one(accident: Accident) -> None:
     whole = part.read_bytes()
     part.write_bytes(whole[:-50] + bytes(50))
     try:
-        with pytest.raises(ProvisionError, match="--backup") as caught:
+        with pytest.raises(OperationError, match="--backup") as caught:
             accident.restore(server)
     finally:
         part.write_bytes(whole)
@@ -258,7 +258,7 @@ def test_general_tablespace_is_asked_for(pool: Pool, release: str) -> None:
     history.back_up()
     history.source.sql("INSERT INTO shop.t VALUES (1)")
     history.archive()
-    with pytest.raises(ProvisionError, match="CREATE TABLESPACE"):
+    with pytest.raises(OperationError, match="CREATE TABLESPACE"):
         history.restore(server)
     server.sql(create)
     history.restore(server)
@@ -287,7 +287,7 @@ def test_half_loaded_backup_is_loaded_again(accident: Accident) -> None:
 def test_events_get_their_status_again_after_a_late_interruption(accident: Accident) -> None:
     server = accident.loaded_server()
     with mock.patch.object(
-        restore_into, "record_skipped", side_effect=ProvisionError("interrupted", Reason.INTERRUPTED)
+        restore_into, "record_skipped", side_effect=OperationError("interrupted", Reason.INTERRUPTED)
     ):
         assert reason(accident.restore, server, accident.drop) is Reason.INTERRUPTED
     accident.restore(server, accident.drop)
@@ -306,7 +306,7 @@ def test_killed_replay_continues(accident: Accident, number: signal.Signals) -> 
             try:
                 wait_until(lambda: is_blocked(server), 90, "the replay to wait for the table")
                 assert server.sql("SELECT 1 FROM information_schema.events WHERE status = 'ENABLED'") == []
-                with closing(Session(Login("root"), Address("127.0.0.1", server.port))) as second:
+                with closing(DbaSession(Login("root"), Address("127.0.0.1", server.port))) as second:
                     assert reason(second.lock, 0) is Reason.BUSY
             finally:
                 first.send_signal(number)
@@ -341,7 +341,7 @@ def test_restart_that_may_lose_temporary_tables_starts_over(accident: Accident) 
 def test_replication_error_ends_the_restore_and_keeps_temporary_tables(accident: Accident) -> None:
     server = accident.loaded_server()
     server.sql("SET sql_log_bin = 0", "RENAME TABLE shop.log TO shop.away")
-    with pytest.raises(ProvisionError, match=r"'shop.log' doesn't exist.*\(error 1146\)") as caught:
+    with pytest.raises(OperationError, match=r"'shop.log' doesn't exist.*\(error 1146\)") as caught:
         accident.restore(server)
     assert caught.value.reason is Reason.REPLICATION
     server.sql("SET sql_log_bin = 0", "RENAME TABLE shop.away TO shop.log")
@@ -353,7 +353,7 @@ def test_replication_error_ends_the_restore_and_keeps_temporary_tables(accident:
 def test_server_that_cannot_connect_back_is_reported(accident: Accident, monkeypatch: pytest.MonkeyPatch) -> None:
     server, closed = accident.loaded_server(), ReservedPort()
     monkeypatch.setattr(Supervisor, "address", ("127.0.0.1", closed.number))
-    with pytest.raises(ProvisionError, match="--listen") as caught:
+    with pytest.raises(OperationError, match="--listen") as caught:
         accident.restore(server)
     assert (caught.value.reason, channels(server)) == (Reason.REPLICATION, [])
 

@@ -10,11 +10,11 @@ from support.servers.archives import last_gtid, verify_archive
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import RELEASES, ArchivedSource, reason
 
+from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision.errors import Reason
 
 DAILY = "ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01'"
 

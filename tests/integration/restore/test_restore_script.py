@@ -9,11 +9,11 @@ from support.commands import run
 from support.servers.archives import restoring, wait_gtids_archived
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.status import FENCE_INIT_CONNECT
 
 RELEASES = ["mysql-8.4", "mariadb-10.11"]
 OTHERS = ["mysql-5.7", "mysql-8.0", "mysql-9.7", "mariadb-11.8"]

@@ -17,13 +17,13 @@ from support.servers.chain import NO_GTIDS
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels, reason
 
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.managed.status import PROVISION_LOCK
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.status import PROVISION_LOCK
 from kingbus_node.provision import attach, replica
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.restore import into
 
 VISIT = "INSERT INTO shop.visits VALUES (1)"
@@ -108,7 +108,7 @@ def kill_during_replay(site: Site, server: Server) -> None:
     def is_blocked() -> bool:
         return any("metadata lock" in text(row["State"]) for row in server.table("SHOW PROCESSLIST"))
 
-    with mock.patch.object(into.Replay, "run", side_effect=ProvisionError("interrupted", Reason.INTERRUPTED)):
+    with mock.patch.object(into.Replay, "run", side_effect=OperationError("interrupted", Reason.INTERRUPTED)):
         assert reason(site.restore, server) is Reason.INTERRUPTED
     with closing(server.connect()) as holder:
         holder.query("LOCK TABLES shop.gate READ")
@@ -165,7 +165,7 @@ def test_replica_is_added_by_position_and_the_command_can_be_repeated(site: Site
         pool.server(site.release, {"server-id": 72}),
     )
     assert "dry run" in site.add(first, "--from", address(site.source), "--dry-run").stdout
-    with mock.patch.object(attach._CatchUp, "run", side_effect=ProvisionError("interrupted", Reason.INTERRUPTED)):
+    with mock.patch.object(attach._CatchUp, "run", side_effect=OperationError("interrupted", Reason.INTERRUPTED)):
         assert reason_of(site.try_add(first)) is Reason.INTERRUPTED
     site.source.sql(VISIT)
     site.archive()

@@ -9,11 +9,11 @@ from support.servers.chain import Chain
 from support.servers.workload import Workload
 
 from kingbus_node.config.schema import Failover, SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import Refused
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD
-from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import AccessMode
-from kingbus_node.source.connection import SourceConnection
-from kingbus_node.source.errors import Refused
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -38,7 +38,7 @@ def log_in(server, directory, password, **settings):
     (directory / "password").write_text(password)
     endpoint = Address("127.0.0.1", server.port)
     values = SourceSettings(endpoints=(endpoint,), user="someone", password_file=directory / "password", **settings)
-    with closing(SourceConnection.open(endpoint, values, Wakeup())) as connection:
+    with closing(ServerConnection.open(endpoint, values, Wakeup())) as connection:
         return connection.query("SELECT CURRENT_USER()")[0][0]
 
 

@@ -15,10 +15,10 @@ from support.servers.switching import replica_keyword
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.demo.servers.instance import Options
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.other_replicas import enough_other_replicas
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
@@ -61,7 +61,7 @@ def wait_for_source(node, **wanted):
 def others_seen_by_prepare(source, directory):
     settings = SourceSettings.model_validate(Ingest(directory, source).settings)
     address = Address("127.0.0.1", source.port)
-    with closing(Wakeup()) as wakeup, closing(SourceConnection.open(address, settings, wakeup)) as connection:
+    with closing(Wakeup()) as wakeup, closing(ServerConnection.open(address, settings, wakeup)) as connection:
         return enough_other_replicas(connection)
 
 

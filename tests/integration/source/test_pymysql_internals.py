@@ -1,4 +1,4 @@
-"""`source.connection` overrides private methods of PyMySQL, which any release may rename or stop calling.
+"""`dbserver.client.connection` overrides private methods of PyMySQL, which any release may rename or stop calling.
 
 A lost override fails silently, and one of them keeps the password from unverified servers. To move to another release,
 change its version in pyproject.toml, run `make lock`, and run these tests with those in `tests/security`.
@@ -17,7 +17,7 @@ from pymysql.connections import Connection
 from support.paths import ROOT
 
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.connection import SourceConnection, _Client
+from kingbus_node.dbserver.client.connection import ServerConnection, _Client
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -68,6 +68,6 @@ def test_login_with_a_plugin_switch_calls_every_override(pool, monkeypatch):
         record_calls(name)
     endpoint = Address("127.0.0.1", source.port)
     settings = SourceSettings(endpoints=(endpoint,), user="switched", password_file=password)
-    with closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
+    with closing(ServerConnection.open(endpoint, settings, Wakeup())) as connection:
         assert connection.query("SELECT CURRENT_USER()") == (("switched@%",),)
     assert called == set(OVERRIDES)

@@ -14,15 +14,15 @@ from click.testing import CliRunner
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote, version_number
+from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
+from kingbus_node.dbserver.managed.status import PROVISION_LOCK
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import executed_gtids, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.status import FENCE_INIT_CONNECT, PROVISION_LOCK
-from kingbus_node.provision.session import Session
-from kingbus_node.source.checks import version_number
 from kingbus_node.util import logging_setup
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv, has_waiting_commit
@@ -94,7 +94,7 @@ def recorded_statements(kill_after=None):
     """Yield the list of the changes that commands make. They lose their connection and end after the first statement
     for which `kill_after(statements)` is true, even within a batch.
     """
-    statements, run = [], Session.run
+    statements, run = [], DbaSession.run
 
     def run_singly(session, *batch, **options):
         for statement in batch:
@@ -105,7 +105,7 @@ def recorded_statements(kill_after=None):
                 raise Killed
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Session, "run", run_singly)
+        patch.setattr(DbaSession, "run", run_singly)
         yield statements
 
 

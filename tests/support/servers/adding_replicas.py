@@ -14,11 +14,11 @@ from click.testing import CliRunner, Result
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli import main
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.follow import has_reached
 from support.commands import KINGBUS
 from support.servers.fixtures import Pool
@@ -52,7 +52,7 @@ def contents(server: Server):
 def reason_of(result: Result) -> Reason:
     """Return the reason for which a command has failed."""
     error = result.exception
-    while error is not None and not isinstance(error, ProvisionError):
+    while error is not None and not isinstance(error, OperationError):
         error = error.__cause__
     assert error is not None, f"{result.exception!r}\n{result.output}"
     return error.reason

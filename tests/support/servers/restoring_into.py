@@ -15,11 +15,11 @@ import yaml
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.loader import load_archive_config
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
-from kingbus_node.provision.observer import Observer
-from kingbus_node.provision.session import Session
 from kingbus_node.restore.into import RestoreInto
 from kingbus_node.restore.plan import Request
 from kingbus_node.restore.select_archive import open_archive
@@ -42,7 +42,7 @@ def channels(server: Server):
 
 
 def reason(call, *arguments, **options) -> Reason:
-    with pytest.raises(ProvisionError) as caught:
+    with pytest.raises(OperationError) as caught:
         call(*arguments, **options)
     return caught.value.reason
 
@@ -96,7 +96,7 @@ class ArchivedSource:
             mock.patch.dict(os.environ, PATH=self.environment["PATH"]),
             closing(Restore(open_archive(config.archive), Path(temp) / "log", config.archive.cache, target)) as restore,
             closing(
-                Session(Login.read(self.login), Address("127.0.0.1", server.port), Watcher(on_progress))
+                DbaSession(Login.read(self.login), Address("127.0.0.1", server.port), Watcher(on_progress))
             ) as session,
         ):
             into = RestoreInto(restore, session)

@@ -8,11 +8,11 @@ from contextlib import closing, contextmanager
 import pytest
 
 from kingbus_node.binlog.constants import FIRST_POSITION
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.failover.server.channel import quote, quote_name
-from kingbus_node.provision.login import Login
-from kingbus_node.provision.observer import Observer
-from kingbus_node.provision.session import Session
 from kingbus_node.rewind.transactions import Transaction, read_transactions
 from kingbus_node.rewind.undo import Undo
 from kingbus_node.util.addresses import Address
@@ -21,8 +21,8 @@ MYSQL = ["mysql-8.4", *(pytest.param(release, marks=pytest.mark.long) for releas
 MARIADB = ["mariadb-10.11", pytest.param("mariadb-11.8", marks=pytest.mark.long)]
 
 
-def session_on(server: Server, observer: Observer | None = None) -> closing[Session]:
-    return closing(Session(Login("root"), Address("127.0.0.1", server.port), observer))
+def session_on(server: Server, observer: Observer | None = None) -> closing[DbaSession]:
+    return closing(DbaSession(Login("root"), Address("127.0.0.1", server.port), observer))
 
 
 @contextmanager

@@ -23,6 +23,8 @@ from kingbus_node.cluster.members import MemberKind
 from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.dbserver.errors import Refused as SourceRefused
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.ingest import switch as module
 from kingbus_node.ingest.preflight import Preflight
@@ -31,8 +33,6 @@ from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
-from kingbus_node.source.errors import Disconnected
-from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind

@@ -12,11 +12,11 @@ from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, 
 from kingbus_node.admin.peers import merge_status
 from kingbus_node.admin.views import Member, Status
 from kingbus_node.cluster.log_transfer import CopyProgress
+from kingbus_node.dbserver.errors import Cause
 from kingbus_node.failover.outlook import BEHIND, ServerHealth
 from kingbus_node.failover.protection import Protection, Reason
 from kingbus_node.ingest.status import Source
 from kingbus_node.raft.errors import NO_SPACE
-from kingbus_node.source.errors import Cause
 
 THREE = [
     Member("node-1", "n1:7401", "leader", 42, True),

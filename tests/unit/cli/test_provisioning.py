@@ -8,7 +8,7 @@ import click
 import pytest
 
 from kingbus_node.cli.provision import provisioning
-from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util import logging_setup
 
 
@@ -20,7 +20,7 @@ def test_tool_that_fails_after_ctrl_c_counts_as_interrupted(monkeypatch, signals
         with provisioning("db1:3306", dry_run=False):
             for number in signals:
                 signal.raise_signal(number)
-            raise ProvisionError("mysqldump was killed by signal 2", Reason.LOAD)
+            raise OperationError("mysqldump was killed by signal 2", Reason.LOAD)
 
     with pytest.raises(click.ClickException) as failure:
         command()

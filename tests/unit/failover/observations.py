@@ -8,9 +8,11 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState

@@ -25,6 +25,9 @@ from unit.failover.observations import (
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.decisions import (
     ReplicaAction,
     SourceAction,
@@ -37,7 +40,6 @@ from kingbus_node.failover.decisions import (
 )
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, server_health, warnings
-from kingbus_node.failover.server.status import AccessMode, Receiver, ServerStatus, Upstream
 from kingbus_node.store.metadata import KnownSource, Metadata, Writable
 from kingbus_node.util.errors import CommandRejected
 

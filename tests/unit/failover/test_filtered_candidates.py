@@ -8,9 +8,9 @@ import pytest
 from unit.failover.observations import DB1, DB2, observation
 from unit.failover.test_repointing import replica, server
 
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.outlook import server_health
 from kingbus_node.failover.protection import unprotected_reasons
-from kingbus_node.failover.server.status import Upstream
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.store.metadata import Metadata
 

@@ -12,10 +12,11 @@ from unit.failover.observations import gtids, source_status
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.failover import monitor
-from kingbus_node.failover.server.status import AccessMode, ServerStatus
-from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.util.addresses import Address
 
 DB = Address("db2", 3306)

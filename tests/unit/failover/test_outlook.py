@@ -20,10 +20,12 @@ from unit.failover.observations import (
 from kingbus_node.admin.health import assess
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health
 from kingbus_node.failover.protection import Protection, candidate_problems
-from kingbus_node.failover.server.status import AccessMode, Receiver, ServerStatus, Upstream
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address

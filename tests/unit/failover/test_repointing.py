@@ -11,12 +11,15 @@ from unit.failover.observations import DB1, DB2, observation
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
+from kingbus_node.dbserver.errors import StillStopping
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, ChannelStatus, ThreadError
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address, serving_nodes
 from kingbus_node.failover.repoint import _addresses, repoint
-from kingbus_node.failover.server.channel import ENDLESS_RETRIES, parse_upstream
-from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.failover.upstreams import upstream_changes
-from kingbus_node.source.errors import StillStopping
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 
@@ -42,9 +45,17 @@ def server(upstream=None, has_list=False):
 
 
 def replica(host="n2", io="Connecting", sql="Yes", errno=2003, uuid="ours", options=None, has_list=False):
-    row = {"Master_Host": host, "Master_Port": "3306", "Master_User": "repl", "Master_UUID": uuid}
-    row |= {"Slave_IO_Running": io, "Slave_SQL_Running": sql, "Last_IO_Errno": str(errno)}
-    return server(parse_upstream([row], options or {"RETRY_COUNT": 0}, has_list=has_list))
+    channel = ChannelStatus(
+        "",
+        Address(host, 3306),
+        "repl",
+        ServerIdentity(0, uuid),
+        io != "No",
+        io == "Yes",
+        sql != "No",
+        receiver_error=ThreadError(errno),
+    )
+    return server(upstream_of([channel], options or {"RETRY_COUNT": 0}, has_list=has_list))
 
 
 @pytest.mark.parametrize(

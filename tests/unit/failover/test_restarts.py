@@ -8,8 +8,9 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.failover.restarts import boot_changes, ignores_persisted_settings
-from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 

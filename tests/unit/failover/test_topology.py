@@ -21,12 +21,12 @@ from unit.failover.observations import (
     source_status,
 )
 
+from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.promotion import PromotionRunner
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.server.status import Upstream
 from kingbus_node.failover.topology import Topology
-from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.store.metadata import KnownSource, Metadata, Promotion
 from kingbus_node.util.errors import CommandRejected
 

@@ -7,7 +7,8 @@ import pytest
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.failover.server.status import AccessMode, ServerStatus
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.rewind.gtids import ClusterGtids
 
 A, B = "aaaaaaaa-0000-0000-0000-000000000000", "bbbbbbbb-0000-0000-0000-000000000000"

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from unit.source.source_model import SourceModel, stream
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.source.errors import DumpError
+from kingbus_node.dbserver.errors import DumpError
 from kingbus_node.util.addresses import Address
 
 _GTID_POS = re.compile(r"binlog_gtid_pos\('(.*)',(\d+)\)")

@@ -16,10 +16,11 @@ from unit.source.source_model import SourceModel, stream
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import CommitListener
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.errors import Disconnected, DumpError, ServerError
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
 from kingbus_node.source.dump import Dump, OpenedDump
-from kingbus_node.source.errors import Disconnected, DumpError, PositionGone, SourceError
+from kingbus_node.source.errors import PositionGone
 from kingbus_node.source.live import LiveIngest
 from kingbus_node.source.metadata_changes import metadata_changes
 from kingbus_node.source.reader import SourceReader
@@ -137,7 +138,7 @@ def events_of(entry: Entry) -> bytes:
 class FakeSocket:
     """A fake socket that delivers the given bytes in portions, and then disconnects."""
 
-    def __init__(self, data: bytes, chunks: Iterator[int], end: SourceError | None = None) -> None:
+    def __init__(self, data: bytes, chunks: Iterator[int], end: ServerError | None = None) -> None:
         self.data = memoryview(data)
         self.chunks = chunks
         self.end = end
@@ -223,7 +224,7 @@ class Harness:
         semi_sync: bool = False,
         wanted: Sequence[bytes] = (),
         corrupt: Callable[[bytes], bytes] | None = None,
-    ) -> SourceError:
+    ) -> ServerError:
         """Run one connection, cut after `cut` bytes if given, and return the error that ended it.
 
         `corrupt` modifies the dump in transit. Like the reader, this retries if the source no longer has the file.
@@ -242,14 +243,14 @@ class Harness:
         chunks: Iterator[int],
         semi_sync: bool,
         wanted: Sequence[bytes],
-    ) -> SourceError:
+    ) -> ServerError:
         try:
             self.reader._commit_pending()
             info = origin.info(semi_sync=semi_sync)
             plan = self._plan(origin, info)
             self.commands.append(plan.command)
             events: list[bytes] = []
-            end: SourceError | None = None
+            end: ServerError | None = None
             try:
                 events.extend(origin.dump(plan.command, plan.connect_state))
             except DumpError as error:
@@ -262,7 +263,7 @@ class Harness:
                 Dump(self.reader._context, OpenedDump(link, info, plan, changes)).run()  # type: ignore[arg-type]
             finally:
                 self.acks += link.sent
-        except SourceError as error:
+        except ServerError as error:
             return error
 
     def _pending_switch(self) -> Switch | None:

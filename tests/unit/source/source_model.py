@@ -24,8 +24,8 @@ from kingbus_node.binlog.build import (
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.dbserver.errors import DumpError
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.errors import DumpError
 from kingbus_node.wire.commands import Command, DumpKind, DumpRequest, parse_binlog_dump, parse_binlog_dump_gtid
 
 UUID = uuid.UUID("3091a0af-e696-11f1-9062-02fc00000001")

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus_node.source.compression import CompressedStream, choose_algorithm
-from kingbus_node.source.errors import Disconnected, Refused, StreamError
+from kingbus_node.dbserver.client.compression import CompressedStream, choose_algorithm
+from kingbus_node.dbserver.errors import Disconnected, Refused, StreamError
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.compression import Algorithm, Compression
 

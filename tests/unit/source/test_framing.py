@@ -14,8 +14,8 @@ from unit.source.source_model import frame_with_prefix, stream
 from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import MAX_PACKET, EventType
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK
-from kingbus_node.source.errors import Disconnected, DumpError, StreamError
-from kingbus_node.source.framing import Buffers, Framer
+from kingbus_node.dbserver.client.framing import Buffers, Framer
+from kingbus_node.dbserver.errors import Disconnected, DumpError, StreamError
 
 
 def event(size: int, filler: int = 0x55) -> bytes:

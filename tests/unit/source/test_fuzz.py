@@ -11,8 +11,8 @@ from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
 from unit.source.source_model import SourceModel, chunks_of, small_source
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.source import framing
-from kingbus_node.source.errors import Disconnected, SourceError
+from kingbus_node.dbserver.client import framing
+from kingbus_node.dbserver.errors import Disconnected, ServerError
 
 
 def is_prefix(harness: Harness, origin: SourceModel) -> bool:
@@ -29,7 +29,7 @@ def test_garbage_after_any_byte_is_a_clear_error(semi_sync: bool, garbage: bytes
     error = harness.session(
         origin, semi_sync=semi_sync, chunks=chunks_of(portion), corrupt=lambda data: data[:after] + garbage
     )
-    assert isinstance(error, SourceError)
+    assert isinstance(error, ServerError)
     assert str(error)
     assert is_prefix(harness, origin)
     assert isinstance(harness.session(origin, semi_sync=semi_sync), Disconnected)
@@ -60,7 +60,7 @@ def test_changed_bytes_never_reach_the_log(
     # Large events are checksummed on arrival, small ones after each read.
     with mock.patch.object(framing, "EARLY_CRC_FROM", 1 if big else framing.EARLY_CRC_FROM):
         assert isinstance(
-            harness.session(origin, semi_sync=semi_sync, corrupt=corrupt, chunks=chunks_of(portion)), SourceError
+            harness.session(origin, semi_sync=semi_sync, corrupt=corrupt, chunks=chunks_of(portion)), ServerError
         )
         assert is_prefix(harness, origin)
         assert isinstance(harness.session(origin, chunks=chunks_of(portion)), Disconnected)
@@ -83,7 +83,7 @@ def test_corruption_without_checksums_raises_only_source_errors(
         return bytes(changed)
 
     origin = small_source(flavor, checksum=False)
-    assert isinstance(Harness().session(origin, semi_sync=semi_sync, corrupt=corrupt), SourceError)
+    assert isinstance(Harness().session(origin, semi_sync=semi_sync, corrupt=corrupt), ServerError)
 
 
 @pytest.mark.fuzz
@@ -98,7 +98,7 @@ def test_dropped_or_repeated_bytes_never_reach_the_log(flavor: Flavor, low: int,
         return data[: low + count] + data[low:] if again else data[:low] + data[low + count :]
 
     origin, harness = small_source(flavor), Harness()
-    assert isinstance(harness.session(origin, corrupt=corrupt), SourceError)
+    assert isinstance(harness.session(origin, corrupt=corrupt), ServerError)
     assert is_prefix(harness, origin)
     assert isinstance(harness.session(origin), Disconnected)
     assert_holds(harness, origin)

@@ -14,10 +14,10 @@ from unit.source.harness import FakeSocket, max_chunks
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import MAX_NUMBER, GtidSet, encode_gtids
+from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.client.requests import semi_sync_ack
 from kingbus_node.source.acknowledger import Acknowledger
 from kingbus_node.source.entry_builder import Batch, IngestCounters
-from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.util.wakeup import Wakeup
 

@@ -20,6 +20,11 @@ from unit.source.source_model import SourceModel
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.framing import Framer
+from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.client.requests import semi_sync_ack
+from kingbus_node.dbserver.errors import Cause, Refused
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
     ConsensusFailedError,
@@ -28,13 +33,8 @@ from kingbus_node.raft.errors import (
 )
 from kingbus_node.source import dump
 from kingbus_node.source.checks import ReplicaIdentity
-from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.dump import BULK, LINGER, MAX_COLLECT_TIME, MISSED_HEARTBEATS, receive_available
-from kingbus_node.source.errors import Cause, Refused
-from kingbus_node.source.framing import Framer
-from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.reader import SourceReader
-from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.source.status import SourceState, StatusTracker
 from kingbus_node.util.addresses import Address
 
@@ -239,7 +239,7 @@ def test_a_missing_privilege_is_not_blamed_on_the_password(setup: Setup, monkeyp
     def deny(*_: object) -> None:
         raise Refused("cannot register as a replica: Access denied", code=1045)
 
-    monkeypatch.setattr("kingbus_node.source.connection.SourceConnection.execute", deny)
+    monkeypatch.setattr("kingbus_node.dbserver.client.connection.ServerConnection.execute", deny)
     assert refusal(setup.started()).endswith("cannot register as a replica: Access denied")
 
 
@@ -390,7 +390,7 @@ def test_next_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) -> No
 
 
 def test_stop_does_not_wait_for_unresponsive_source(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SourceConnection, "open", staticmethod(partial(SourceConnection.open, timeout=300.0)))
+    monkeypatch.setattr(ServerConnection, "open", staticmethod(partial(ServerConnection.open, timeout=300.0)))
     setup.source.mute = True
     reader = setup.started()
     wait_until(lambda: len(setup.source._connections) > 0, 60, "a connection", interval=0.002)

@@ -14,8 +14,9 @@ from unit.source.source_model import OTHER_UUID, SourceModel, chunks_of, small_s
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, StreamError
 from kingbus_node.source import batch, resume
-from kingbus_node.source.errors import Cause, Disconnected, Diverged, Refused, StreamError
+from kingbus_node.source.errors import Diverged
 from kingbus_node.source.gtid_gaps import deleted_domains, describe_purged, missing_gtids, purged_position
 from kingbus_node.source.gtid_reuse import find_reuse_risk
 from kingbus_node.source.names import next_file_names

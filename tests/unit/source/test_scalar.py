@@ -20,7 +20,7 @@ from kingbus_node.binlog.event import Gtid, commit_time
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.source.errors import StreamError
+from kingbus_node.dbserver.errors import StreamError
 from kingbus_node.source.scalar import ScalarParser
 from kingbus_node.store.entry import encode
 

@@ -15,9 +15,9 @@ from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport import certificates
 from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.config.schema import SourceSettings, SourceTls
+from kingbus_node.dbserver.client.connection import read_password, read_user, tls_context
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.serve.tls import TlsContext
-from kingbus_node.source.connection import read_password, read_user, tls_context
-from kingbus_node.source.errors import Refused
 from kingbus_node.util import text_files
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.tokens import TokenError, TokenFile

@@ -13,8 +13,8 @@ from support.clusters.certificates import Authority
 
 from kingbus_node.cluster.transport import links
 from kingbus_node.cluster.transport.links import Lane
-from kingbus_node.source import link
-from kingbus_node.source.errors import Disconnected
+from kingbus_node.dbserver.client import link
+from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.util.wakeup import Wakeup
 
 

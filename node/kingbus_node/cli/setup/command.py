@@ -61,8 +61,8 @@ def setup(
         from kingbus_node.cli.setup.scripts import INSTALL_SCRIPT, Scripts
         from kingbus_node.cluster.transport.certificates import CertificatesError
         from kingbus_node.config.loader import ConfigError
+        from kingbus_node.dbserver.errors import ServerError
         from kingbus_node.prepare.files import CONFIGURATION, REPLICAS_PASSWORD, REPLICAS_USER, known_hosts
-        from kingbus_node.source.errors import SourceError
     known = known_hosts(directory)
     is_prepared = not known and (directory / CONFIGURATION).exists()
     if is_prepared and (source or user or password_file):
@@ -104,7 +104,7 @@ def setup(
             parts.write(directory, hosts, shared)
         scripts = Scripts(directory, known, hosts, shared)
         commands = scripts.write(on_this_machine=len(hosts) == len(local) == 1 and not known)
-    except (parts.SetupError, SourceError, CertificatesError, ConfigError, ValueError, OSError) as error:
+    except (parts.SetupError, ServerError, CertificatesError, ConfigError, ValueError, OSError) as error:
         raise click.ClickException(str(error)) from error
 
     if reinstall:
@@ -138,7 +138,7 @@ def _prompt_for_source(
 ) -> SharedSettings:
     """Prompt for the missing source settings until they work. `has_remote`: some nodes are on other machines."""
     from kingbus_node.cli.setup import hosts as parts
-    from kingbus_node.source.errors import SourceError
+    from kingbus_node.dbserver.errors import ServerError
 
     address, account = source, user
     for retries in (2, 1, 0):
@@ -157,7 +157,7 @@ def _prompt_for_source(
                 version, shared = parts.probe_source(endpoint, account, file, port)
             click.echo(printable(f"Kingbus can replicate from {endpoint}. It is {version}."))
             return shared
-        except (parts.SetupError, SourceError, ValueError) as error:
+        except (parts.SetupError, ServerError, ValueError) as error:
             if not retries or (source and user and password_file):
                 raise
             click.echo(printable(f"{error}\nTry again; Enter keeps the previous answer.", lines=True), err=True)

@@ -21,6 +21,7 @@ from typing import Final
 from kingbus_node.cluster.transport import certificates
 from kingbus_node.config.loader import leaves, parse
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.prepare import check
 from kingbus_node.prepare.files import (
     CONFIGURATION,
@@ -36,7 +37,6 @@ from kingbus_node.prepare.files import (
     write_private,
 )
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.errors import Refused
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
 
@@ -74,7 +74,7 @@ class SharedSettings:
 def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, SharedSettings]:
     """Check that a cluster can replicate from `endpoint`. Return the server's description and the shared settings.
 
-    The server's public key is trusted on first use, as `mysql` does, and is pinned from then on. Raises SourceError.
+    The server's public key is trusted on first use, as `mysql` does, and is pinned from then on. Raises ServerError.
     """
     settings = SourceSettings(endpoints=(endpoint,), user=user, password_file=password, get_public_key=True)
     with check.log_in(endpoint, settings) as connection:

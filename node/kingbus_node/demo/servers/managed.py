@@ -7,15 +7,15 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, OPTIONAL_GRANT
+from kingbus_node.dbserver.managed.status import MARIADB_START_FENCED
 from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.base import FLUSH_AT_COMMIT, OPTIONAL_GRANT
-from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.status import MARIADB_START_FENCED
 
 APPLICATION = "app"
 """An application account without a password. It has no replication or administrative privileges."""
@@ -35,12 +35,13 @@ START_FENCED: Mapping[Flavor, Options] = {
 def accounts(binaries: ServerBinaries) -> list[str]:
     """Return the SQL that sets up the admin, replication and application accounts for servers of this release."""
     flavor = binaries.flavor
-    privileges = ", ".join(SERVER_CLASSES[flavor].admin_privileges(binaries.version))
+    dialect = Dialect(flavor, binaries.version)
+    privileges = ", ".join(dialect.admin_privileges)
     return [
         f"CREATE USER {ADMIN_USER}@'%' IDENTIFIED BY '{ADMIN_PASSWORD}'",
         f"GRANT {privileges} ON *.* TO {ADMIN_USER}@'%'",
         *([f"GRANT {OPTIONAL_GRANT} TO {ADMIN_USER}@'%'"] if flavor is Flavor.MYSQL else []),
-        f"GRANT {SERVER_CLASSES[flavor].fence_privilege} ON *.* TO {REPLICATION_USER}@'%'",
+        f"GRANT {dialect.fence_privilege} ON *.* TO {REPLICATION_USER}@'%'",
         f"CREATE USER {APPLICATION}@'%' IDENTIFIED BY ''",
         f"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP ON *.* TO {APPLICATION}@'%'",
     ]

@@ -28,7 +28,7 @@ class ReadsBinlogError(Exception):
 def check_account(upstream: Upstream, dialect: Dialect) -> None:
     """Raise `ReadsBinlogError` unless the account of `upstream` is harmless, whichever of its roles it activates.
 
-    It changes the session's role and settings. Raises `SourceError` or `MySQLError` if the grants cannot be read.
+    It changes the session's role and settings. Raises `ServerError` or `MySQLError` if the grants cannot be read.
     """
     upstream.query("SET SESSION sql_mode = '', sql_select_limit = DEFAULT, sql_quote_show_create = 1")
     found = binlog_privileges(_grants(upstream, dialect), mariadb=dialect.mariadb)

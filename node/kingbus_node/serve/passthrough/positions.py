@@ -21,10 +21,11 @@ from typing import Final
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.passthrough.upstream import Upstream
-from kingbus_node.source.connection import SourceConnection
-from kingbus_node.source.errors import Diverged, SourceError
+from kingbus_node.source.errors import Diverged
 from kingbus_node.source.history import Fingerprint, check_fingerprint, check_identity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
@@ -81,12 +82,12 @@ class Positions:
         try:
             with (
                 contextlib.closing(Wakeup()) as wakeup,
-                contextlib.closing(SourceConnection.open(endpoint, route.settings, wakeup)) as connection,
+                contextlib.closing(ServerConnection.open(endpoint, route.settings, wakeup)) as connection,
             ):
                 connection.set_timeout(_STATUS_SECONDS)
                 check_identity(connection, route.identity)
                 rows = connection.table("SHOW MASTER STATUS")
-        except SourceError as exc:
+        except ServerError as exc:
             raise _no_position(f"source.user cannot read the source's: {exc}") from exc
         if not rows:
             raise _no_position("the source has binary logging disabled")
@@ -125,7 +126,7 @@ class Positions:
             check_fingerprint(self._upstream.endpoint, route.settings, route.identity, self._fingerprint(last))
         except Diverged as exc:
             raise _no_position(f"the source was reset or restored, or has purged binlogs: {exc}") from exc
-        except (SourceError, PurgedError) as exc:
+        except (ServerError, PurgedError) as exc:
             raise _no_position(f"the source's binlog cannot be compared with the log: {exc}") from exc
 
     def _fingerprint(self, file: CurrentFile) -> Fingerprint:

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.client.connection import read_user
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.source import settings
-from kingbus_node.source.connection import read_user
-from kingbus_node.source.errors import Refused
 from kingbus_node.store.metadata import Metadata
 
 

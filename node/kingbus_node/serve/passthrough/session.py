@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
+from kingbus_node.dbserver.client.connection import ClientLogin
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.charsets import UTF8MB4_GENERAL_CI
 from kingbus_node.serve.passthrough.binlog_access import ReadsBinlogError, check_account
@@ -29,8 +31,6 @@ from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.serve.users import QueryAccount
-from kingbus_node.source.connection import ClientLogin
-from kingbus_node.source.errors import SourceError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.control import CallError
 from kingbus_node.wire.capabilities import Capability, ServerStatus
@@ -128,7 +128,7 @@ class PassThrough:
         login = ClientLogin(account.user, account.password, flags, at_login)
         try:
             self._upstream = upstream = self._log_in(self._services.admit(), login)
-        except (CallError, UnavailableError, MySQLError, SourceError, ReadsBinlogError) as problem:
+        except (CallError, UnavailableError, MySQLError, ServerError, ReadsBinlogError) as problem:
             self._offline_reason, self._denied = str(problem), isinstance(problem, ReadsBinlogError)
             self._release()
             info = self._sql.info
@@ -245,7 +245,7 @@ class PassThrough:
     def _fatal_on_source_error(self) -> Iterator[None]:
         try:
             yield
-        except SourceError as exc:
+        except ServerError as exc:
             if self._upstream is not None:
                 self._upstream.busy = False  # there is nothing left to interrupt
             raise _fatal_error(f"Kingbus lost its query connection: {exc}. Reconnect to try again") from exc
@@ -313,7 +313,7 @@ class PassThrough:
             for chunk in upstream.stream(command, self._check_client):
                 started = True
                 self._channel.send((chunk,))
-        except SourceError:
+        except ServerError:
             if started:  # an error packet could land in the middle of a row
                 self._channel.abort()
             raise

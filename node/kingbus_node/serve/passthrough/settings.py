@@ -24,7 +24,7 @@ _MAX_DUMP_VARIABLES: Final = 128
 
 
 class SessionSettings:
-    """The settings of one session. Methods raise `SourceError` if the connection fails."""
+    """The settings of one session. Methods raise `ServerError` if the connection fails."""
 
     def __init__(self, sql: SqlSession, upstream: Upstream) -> None:
         self._sql = sql

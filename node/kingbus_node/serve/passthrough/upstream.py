@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus_node.dbserver.client.connection import ClientLogin, ServerConnection
+from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError
+from kingbus_node.dbserver.facts.identity import IDENTITY_VARIABLES
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, reserved_user_message
-from kingbus_node.source.checks import IDENTITY_VARIABLES
-from kingbus_node.source.connection import ClientLogin, SourceConnection
-from kingbus_node.source.errors import Disconnected, Refused, SourceError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire import limits
@@ -68,7 +68,7 @@ class Result:
 
 
 class Upstream:
-    """A connection that is logged in to the current source. Network failures raise `SourceError`."""
+    """A connection that is logged in to the current source. Network failures raise `ServerError`."""
 
     def __init__(self, route: Route, endpoint: Address, login: ClientLogin) -> None:
         """Log in, and check that the server is the one whose binlog the cluster reads."""
@@ -81,7 +81,7 @@ class Upstream:
         self._opened = time.monotonic()
         self._buffer = bytearray(_BUFFER)
         self._wakeup = Wakeup()
-        connection = SourceConnection.open(
+        connection = ServerConnection.open(
             endpoint, route.settings, self._wakeup, timeout=_CONNECT_SECONDS, login=login
         )
         self._compressed = connection.compression is not None
@@ -106,7 +106,7 @@ class Upstream:
         for endpoint in route.settings.endpoints:
             try:
                 return cls(route, endpoint, login)
-            except (SourceError, MySQLError) as exc:
+            except (ServerError, MySQLError) as exc:
                 errors.append(str(exc))
         raise UnavailableError("; ".join(errors))
 
@@ -206,7 +206,7 @@ class Upstream:
                 uptime = other.query("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]
                 if int(uptime or 0) + 1 >= age:  # after a restart, our id may belong to another session
                     other.query(f"KILL QUERY {self._connection_id}")
-        except (SourceError, MySQLError, ValueError, IndexError) as exc:
+        except (ServerError, MySQLError, ValueError, IndexError) as exc:
             logger.info(
                 "could not interrupt the statement of connection %d at the source: %s", self._connection_id, exc
             )
@@ -214,7 +214,7 @@ class Upstream:
     def close(self) -> None:
         """Disconnect. COM_QUIT keeps the source from counting an aborted client."""
         if not self.busy:
-            with contextlib.suppress(SourceError):
+            with contextlib.suppress(ServerError):
                 self._link.send_nowait(b"".join(frame(bytes((Command.QUIT,)), 0)[0]))
         self._link.close()
         self._wakeup.close()

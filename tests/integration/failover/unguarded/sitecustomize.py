@@ -64,21 +64,21 @@ def intercept_statements(module: ModuleType) -> None:
             time.sleep(0.5)  # the process stops a moment later
         original(self, [sql for sql in statements if GUARD != "lease" or "too late" not in sql])
 
-    original = replace(module.SourceConnection, "run", run)
+    original = replace(module.ServerConnection, "run", run)
 
 
 PATCHES_BY_GUARD = {
     "": {},
     "lease": {},
     "together": {
-        "kingbus_node.failover.server.base": ignore_ack_waiters,
-        "kingbus_node.failover.server.mariadb": kill_ack_waiters_first,
+        "kingbus_node.dbserver.managed.base": ignore_ack_waiters,
+        "kingbus_node.dbserver.managed.mariadb": kill_ack_waiters_first,
     },
     "looks": {"kingbus_node.failover.reconciler": skip_recording_polls},
 }
 if GUARD not in PATCHES_BY_GUARD:
     raise SystemExit(f"{__file__}: unknown FAILOVER_UNGUARDED={GUARD}")  # Python would only print an ordinary exception
-PATCHES = {"kingbus_node.source.connection": intercept_statements, **PATCHES_BY_GUARD[GUARD]}
+PATCHES = {"kingbus_node.dbserver.client.connection": intercept_statements, **PATCHES_BY_GUARD[GUARD]}
 
 
 class PatchingFinder(MetaPathFinder):

@@ -1,0 +1,10 @@
+"""Everything that Kingbus does on a MySQL or MariaDB server. The packages above decide; this one reads and acts.
+
+`dialect`     how a flavor and version spells each statement, and what it can do; pure
+`client`      the connection and its login, and binlog dumps
+`facts`       one reader for each fact about a server
+`comparison`  a server's transactions against the log's; pure
+`executor`    sends changes, or in a dry run records them
+`managed`     the nodes' admin session on the source and its candidates: polling, fencing and promotion
+`dba`         a command's session with the DBA's account
+"""

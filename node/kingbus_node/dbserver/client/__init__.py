@@ -1,0 +1,1 @@
+"""The client side of the MySQL protocol: the connection, its login, and binlog dumps."""

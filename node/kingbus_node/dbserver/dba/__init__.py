@@ -1,0 +1,1 @@
+"""Work on a server with the DBA's account, from a command."""

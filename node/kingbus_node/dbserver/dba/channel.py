@@ -1,0 +1,165 @@
+"""A server's replication channel: its default one, or a temporary one without filters for a restore."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import Options, quote, quote_name
+from kingbus_node.dbserver.facts.channels import TABLE_FILTERS, ChannelStatus, read_channels
+from kingbus_node.util.addresses import Address
+
+NAME: Final = "kingbus_restore"
+"""The temporary channel's name and its user. MySQL 5.7 may not have named channels, so the user identifies it."""
+
+_STOP_TIMEOUT: Final = 3600.0  # the applier first finishes or rolls back its transaction
+
+
+class ReplicaChannel:
+    """The temporary channel or the `default` one, which need not exist yet. Methods raise ServerError."""
+
+    def __init__(self, session: DbaSession, *, default: bool = False) -> None:
+        self._session, self._is_default = session, default
+        self.replica = session.replica_keyword
+        self.has_own_filters = session.dialect.has_channel_filters
+        self._name = None if default else NAME
+        if not session.is_mariadb:
+            self._name = (self._name or "") if self.has_own_filters else None
+
+    def others(self) -> list[ChannelStatus]:
+        """Return the status of the server's other channels."""
+        return [one for one in read_channels(self._session.connection) if not self._is_own(one) and one.address.host]
+
+    def status(self) -> ChannelStatus | None:
+        """Return the status, or None if the channel does not exist."""
+        return next((one for one in read_channels(self._session.connection) if self._is_own(one)), None)
+
+    def worker_positions(self) -> list[FilePosition] | None:
+        """Return where the last transaction of each parallel worker ends, or None if a MySQL server does not tell."""
+        if self._session.version < (8,):
+            return [] if self._session.value("SELECT @@GLOBAL.slave_parallel_workers") == "0" else None
+        rows = self._session.connection.query(
+            "SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info "
+            f"WHERE Channel_name = '{'' if self._is_default else NAME}'"
+        )
+        return [FilePosition(str(file), int(offset or 0)) for file, offset in rows if file]
+
+    def point_at(
+        self,
+        source: Address,
+        user: str,
+        password: str,
+        options: Options,
+        *,
+        by_gtid: bool = True,
+        at: FilePosition | None = None,
+    ) -> None:
+        """Create the channel or change its source. It must be stopped, and keeps its temporary tables. With `at`, a
+        MySQL server starts there instead of after its GTIDs.
+        """
+        account: Options = {"USER": user, "PASSWORD": password and self._session.secret(password)}
+        options = {"HOST": source.host, "PORT": source.port, **account, **options}
+        if by_gtid and at is None:
+            options = {**options, "AUTO_POSITION": 1}
+        elif by_gtid and at is not None:
+            options = {**options, "AUTO_POSITION": 0, "LOG_FILE": at.file, "LOG_POS": at.offset}
+        self._session.run(self._session.dialect.change_source(options, self._name))
+
+    def filters(self) -> dict[str, str]:
+        """Return the filters that the channel has got from the server's options."""
+        status = self.status()
+        return (
+            {} if status is None else {name: value for name, value in status.filters.items() if name in TABLE_FILTERS}
+        )
+
+    def set_filters(self, filters: dict[str, str]) -> None:
+        """Set filters in the form of `filters`; '' lifts one. Unless `has_own_filters`, they are the whole server's."""
+        if not filters:
+            return
+        if self._session.is_mariadb:
+            changes = (f"SET GLOBAL replicate_{name} = {quote(value)}" for name, value in filters.items())
+            self._session.run(
+                f"SET default_master_connection = '{NAME}'", *changes, "SET default_master_connection = ''"
+            )
+        else:
+            lists = ", ".join(f"REPLICATE_{name} = ({_filter_list(name, value)})" for name, value in filters.items())
+            channel = "" if self._name is None else f" FOR CHANNEL {quote(self._name)}"
+            self._session.run(f"CHANGE REPLICATION FILTER {lists}{channel}")
+
+    def start(self, until: MariadbState | None = None) -> None:
+        """Start replicating; on MariaDB, up to the position `until`. Raises OperationError if a filter is left."""
+        if not self._is_default and (left := self.filters()):
+            raise OperationError(
+                f"cannot lift replicate_{', replicate_'.join(left).lower()} on {self._session.address}. Restart the "
+                "server without replication filters",
+                Reason.SETTINGS,
+            )
+        end = "" if until is None else f"UNTIL master_gtid_pos = '{until}'"
+        self._session.run(self._session.dialect.start_replica(self._name, end))
+
+    def stop(self) -> None:
+        if self.status() is not None:
+            self._session.run(self._session.dialect.stop_replica(self._name), timeout=_STOP_TIMEOUT)
+
+    def remove(self) -> None:
+        """Stop and delete the channel, with its relay logs and temporary tables."""
+        if self.status() is not None:
+            self.stop()
+            self.reset()
+
+    def reset(self) -> None:
+        """Delete the channel, which must exist and be stopped."""
+        self._session.run(self._session.dialect.delete_channel(self._name))
+
+    def has_temporary_tables(self) -> bool:
+        return self._session.status("Replica_open_temp_tables", "Slave_open_temp_tables") > 0
+
+    def _is_own(self, channel: ChannelStatus) -> bool:
+        return not channel.name if self._is_default else channel.user == NAME
+
+
+def remove_channels(session: DbaSession) -> None:
+    """Stop and delete all of a server's channels. Raises ServerError."""
+    if session.is_mariadb:
+        names = sorted({"", *(one.name for one in read_channels(session.connection))})
+        statements = ["STOP ALL SLAVES", *(f"RESET SLAVE {quote(name)} ALL" for name in names)]
+    else:
+        statements = [f"STOP {session.replica_keyword}", f"RESET {session.replica_keyword} ALL"]
+    session.run(*statements, timeout=_STOP_TIMEOUT)
+
+
+def channel_users(session: DbaSession, source: str) -> list[str]:
+    """Return the users of the channels that have connected to this `ChannelStatus.source`. Raises ServerError."""
+    return [one.user for one in read_channels(session.connection) if one.source.name == source]
+
+
+def configured_filters(session: DbaSession, variables: Mapping[str, str]) -> list[str]:
+    """Return the names of the filters that a new default channel would get."""
+    if session.is_mariadb:
+        return [name for kind in TABLE_FILTERS if variables.get(name := f"replicate_{kind.lower()}")]
+    probe = ReplicaChannel(session)
+    if not probe.has_own_filters and (
+        channels := read_channels(session.connection)
+    ):  # a probe would overwrite the default channel
+        return channels[0].filter_options
+    if not probe.has_own_filters or variables["performance_schema"] == "OFF":
+        # Only a channel shows them, so a dry run finds none.
+        probe.point_at(session.address, NAME, "", {}, by_gtid=False)  # gtid_mode may still be OFF
+        filters = [f"replicate_{kind.lower()}" for kind in probe.filters()]
+        probe.reset()
+        return filters
+    select = "SELECT LOWER(FILTER_NAME) FROM performance_schema.replication_applier_{}filters WHERE FILTER_RULE <> ''"
+    query = f"{select.format('global_')} UNION {select.format('')} AND CHANNEL_NAME = ''"
+    return [str(name) for (name,) in session.connection.query(query)]
+
+
+def _filter_list(name: str, shown: str) -> str:
+    """Convert a filter from the form of SHOW REPLICA STATUS to that of CHANGE REPLICATION FILTER."""
+    if name.startswith("Wild"):
+        return re.sub(r"[^,]+", lambda pattern: quote(pattern[0]), shown)
+    return re.sub(r"[^,.]+" if name.endswith("Table") else r"[^,()]+", lambda part: quote_name(part[0]), shown)

@@ -1,0 +1,34 @@
+"""The error of every step that works on a server with the DBA's account."""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+
+
+class Reason(StrEnum):
+    """The kinds of refusal and failure."""
+
+    OTHER = auto()
+    LOGIN = auto()  # a server that the user has named is unreachable, or refuses the login
+    PRIVILEGES = auto()
+    ACCOUNT = auto()  # an account exists with another password, or could not log in
+    BUSY = auto()  # another command is working on the server
+    UNFINISHED = auto()  # another command has left the server half changed
+    IN_USE = auto()  # it is a source, a replica or a candidate
+    SETTINGS = auto()  # it has a setting that only a restart can change
+    FILTERED = auto()  # it is a filtered replica, or would become one
+    NOT_EMPTY = auto()
+    BACKUP = auto()  # there is no backup that can be loaded
+    POSITION = auto()  # its GTIDs do not lead to the target, or do not describe its data
+    SKIP = auto()  # a transaction cannot be left out
+    LOAD = auto()
+    REPLICATION = auto()
+    INTERRUPTED = auto()
+
+
+class OperationError(Exception):
+    """A refusal or a failure. The message is shown to users, and never contains a password."""
+
+    def __init__(self, message: str, reason: Reason = Reason.OTHER) -> None:
+        super().__init__(message)
+        self.reason = reason

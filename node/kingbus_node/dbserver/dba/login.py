@@ -1,0 +1,237 @@
+"""The DBA's login, from a MySQL option file: for our own connections, and for the servers' client programs.
+
+Only the account and the TLS options are taken from the file. The caller always names the server, so a ``host``,
+``port`` or ``socket`` in the file cannot send a backup or a restore to another one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import getpass
+import os
+import re
+import shutil
+import ssl
+import subprocess
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Final, Self, get_args
+
+from pymysql.constants import ER
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config.schema import SourceSettings, SourceTls, TlsMode
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.option_file import Option, format_client_options, read_client_options
+from kingbus_node.dbserver.errors import Refused
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.memory_file import create_memory_file
+from kingbus_node.util.wakeup import Wakeup
+
+DEFAULT_FILE: Final = "~/.my.cnf"
+
+ROUTE: Final[ContextVar[Callable[[Address], Address]]] = ContextVar("route", default=lambda address: address)
+"""Returns where this machine reaches a server that the nodes know by an address. ``kubectl kingbus`` sets it to open a
+port-forward.
+"""
+
+_SWITCHES: Final = {"1": True, "on": True, "true": True, "0": False, "off": False, "false": False}
+_UNSUPPORTED: Final = ("ssl-crl", "ssl-crlpath", "ssl-fp", "ssl-fplist")
+"""Checks of the server's certificate that we cannot make. To ignore one would trust a server that the DBA does not."""
+_OPTION_NAMES: Final = {
+    "source.tls.mode: verify-identity": "ssl-mode=VERIFY_IDENTITY",
+    "source.tls.mode: preferred": "ssl-mode=PREFERRED",
+    "source.tls.mode": "ssl-mode",
+    "source.tls.ca": "ssl-ca",
+    "source.tls": "ssl-ca, ssl-cert and ssl-key",
+    "source.public_key_file": "server-public-key-path",
+    "in source.endpoints": "as the server's address",
+}
+"""The option file's names for the node's settings, which the connection's messages mention."""
+_MARIADB_VERIFIES_ALL_OR_NOTHING: Final = (11, 4)
+
+_Stream = int | IO[bytes] | None
+
+
+@dataclass(frozen=True, slots=True)
+class ClientProgram:
+    """One of the servers' own client programs, such as ``mysql`` or ``mariadb-dump``."""
+
+    path: str
+    flavor: Flavor
+    version: tuple[int, ...]
+
+    @classmethod
+    def find(cls, *names: str) -> Self:
+        """Return the first of the programs that is in PATH. Raises OperationError."""
+        path = next(filter(None, map(shutil.which, names)), None)
+        if path is None:
+            raise OperationError(f"found no {' or '.join(names)} in PATH. Install the server's client programs")
+        try:
+            command = [path, "--no-defaults", "--version"]
+            text = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
+        except (OSError, subprocess.SubprocessError) as error:
+            raise OperationError(f"cannot run {path}: {error}") from error
+        number = re.search(r"\b(?:Ver|Distrib|from) (\d+)\.(\d+)\.(\d+)", text)
+        flavor = Flavor.MARIADB if "-MariaDB" in text else Flavor.MYSQL
+        return cls(path, flavor, tuple(map(int, number.groups())) if number else ())
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """An account, and how to secure its connections. `origin` says where it came from, for messages."""
+
+    user: str
+    password: bytes = field(default=b"", repr=False)
+    tls: SourceTls = field(default_factory=SourceTls)
+    public_key_file: Path | None = None
+    origin: str = ""
+    route: Callable[[Address], Address] = field(default_factory=ROUTE.get, repr=False, compare=False)
+
+    @classmethod
+    def read(cls, path: Path | None) -> Self:
+        """Read an option file. None means ``~/.my.cnf``, which need not exist. Raises OperationError."""
+        file = (path or Path(DEFAULT_FILE)).expanduser()
+        if path is None and not file.exists():
+            return cls(_system_user(), origin=f"{file} does not exist: name an option file with --defaults-file")
+        options = _last_values(read_client_options(file))
+        if path is not None and not options:
+            raise OperationError(f"{file} has no options in a [client] group: put user= and password= there")
+        if "password" in options and options["password"] is None:
+            raise OperationError(f"{file}: password has no value, and Kingbus does not ask for one. Write password=…")
+        return cls(
+            options.get("user") or _system_user(),
+            (options.get("password") or "").encode(errors="surrogateescape"),
+            _tls(options, file),
+            _path(options, "server-public-key-path"),
+            f"the login is from the [client] group of {file}",
+        )
+
+    def connect(self, address: Address) -> ServerConnection:
+        """Log in over TCP. Raises Refused, with the server's error code, or Disconnected."""
+        address = self.route(address)
+        # Like the mysql client, trust the server as far as the TLS options ask.
+        settings = SourceSettings(
+            endpoints=(address,), tls=self.tls, public_key_file=self.public_key_file, get_public_key=True
+        )
+        try:
+            with contextlib.closing(Wakeup()) as wakeup:
+                return ServerConnection.open(address, settings, wakeup, account=(self.user, self.password))
+        except Refused as error:
+            message = str(error)
+            for setting, option in _OPTION_NAMES.items():
+                message = message.replace(setting, option)
+            if error.code == ER.ACCESS_DENIED_ERROR and self.origin:
+                message += f"; {self.origin}"
+            raise Refused(message, code=error.code) from error
+
+    def start(
+        self,
+        program: ClientProgram,
+        address: Address,
+        arguments: Sequence[str],
+        *,
+        stdin: _Stream = subprocess.DEVNULL,
+        stdout: _Stream = None,
+        stderr: _Stream = None,
+    ) -> subprocess.Popen[bytes]:
+        """Start a client program that logs in to `address`, and reads no other option file. Raises OSError."""
+        # MySQL's programs read ~/.mylogin.cnf in spite of --defaults-file.
+        environment = {**os.environ, "MYSQL_TEST_LOGIN_FILE": os.devnull}
+        environment.pop("MYSQL_PWD", None)
+        address = self.route(address)
+        server = ["--protocol=tcp", f"--host={address.host}", f"--port={address.port}"]
+        with self.option_file(program) as file:
+            command = [program.path, f"--defaults-file=/proc/self/fd/{file}", *server, *arguments]
+            return subprocess.Popen(
+                command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment, pass_fds=[file]
+            )
+
+    @contextlib.contextmanager
+    def option_file(self, program: ClientProgram) -> Iterator[int]:
+        """Yield the descriptor of an option file with this login. It is in memory, so a kill leaves no password."""
+        files = {"ssl-ca": self.tls.ca, "ssl-cert": self.tls.cert, "ssl-key": self.tls.key}
+        options = {"user": self.user, "password": self.password.decode(errors="surrogateescape")}
+        options |= {name: str(path) for name, path in files.items() if path is not None}
+        mode = self.tls.mode
+        if program.flavor is Flavor.MARIADB:
+            strict = mode == "verify-ca" and program.version >= _MARIADB_VERIFIES_ALL_OR_NOTHING
+            options["ssl-verify-server-cert"] = str(int(strict or mode == "verify-identity"))
+            options["ssl"] = str(int(mode != "disabled"))
+        else:
+            options["ssl-mode"] = mode.upper().replace("-", "_")
+            if self.public_key_file is not None:
+                options["server-public-key-path"] = str(self.public_key_file)
+            elif program.version >= (5, 7, 23):
+                options["get-server-public-key"] = "1"
+        with os.fdopen(create_memory_file("login"), "wb") as file:
+            os.fchmod(file.fileno(), 0o600)  # the programs ignore a file that everybody can write
+            file.write(format_client_options(options))
+            file.flush()
+            yield file.fileno()
+
+
+def _system_user() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        return "root"
+
+
+def _last_values(options: Iterable[Option]) -> dict[str, str | None]:
+    """Return each option's last value, with ``skip-NAME`` and its like as ``NAME=0``."""
+    values: dict[str, str | None] = {}
+    for name, value in options:
+        prefix, _, rest = name.partition("-")
+        if prefix in ("skip", "disable"):
+            values[rest] = "0" if rest != "password" else ""
+        else:
+            values[rest if prefix == "enable" else name] = value
+    return values
+
+
+def _path(options: dict[str, str | None], name: str) -> Path | None:
+    value = options.get(name)
+    return Path(value).expanduser().absolute() if value else None
+
+
+def _tls(options: dict[str, str | None], file: Path) -> SourceTls:
+    """Return the TLS settings. ``ssl-mode`` is MySQL's, and ``ssl`` and ``ssl-verify-server-cert`` are MariaDB's."""
+
+    def switch(name: str) -> bool | None:
+        if name not in options:
+            return None
+        value = _SWITCHES.get((options[name] or "1").lower())
+        if value is None:
+            raise OperationError(f"{file}: expected {name} to be ON or OFF")
+        return value
+
+    ca, cert, key = (_path(options, f"ssl-{name}") for name in ("ca", "cert", "key"))
+    for name in (*_UNSUPPORTED, *(() if ca else ("ssl-capath",))):
+        if options.get(name):
+            raise OperationError(f"{file}: Kingbus does not support {name}. Use an option file with ssl-ca instead")
+    verify, enabled = switch("ssl-verify-server-cert"), switch("ssl")
+    if "ssl-mode" in options:
+        mode = (options["ssl-mode"] or "").lower().replace("_", "-")
+        if mode not in get_args(TlsMode):
+            modes = ", ".join(mode.upper().replace("-", "_") for mode in get_args(TlsMode))
+            raise OperationError(f"{file}: expected ssl-mode to be one of {modes}")
+    elif enabled is False:
+        mode = "disabled"
+    elif verify:
+        mode = "verify-identity"
+    elif ca is not None and verify is None:
+        mode = "verify-ca"
+    else:
+        mode = "required" if enabled or ca or cert else "preferred"
+    if mode == "disabled":
+        return SourceTls(mode="disabled")
+    if mode.startswith("verify") and ca is None:
+        system = ssl.get_default_verify_paths().cafile or ""
+        if not system or mode == "verify-ca":  # anybody can get a certificate from a public authority
+            raise OperationError(f"{file}: the server's certificate cannot be verified without ssl-ca. Add it")
+        ca = Path(system)
+    return SourceTls.model_validate({"mode": mode, "ca": ca, "cert": cert, "key": key})

@@ -1,0 +1,98 @@
+"""Reads and writes MySQL option files, by the rules of ``mysys/my_default.cc``. No error quotes a line, because any
+line may hold a password.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.util import text_files
+
+CLIENT_GROUPS: Final = frozenset(("client", "client-server", "client-mariadb"))
+"""The groups that all client programs read. The last two are MariaDB's."""
+
+_MAX_DEPTH: Final = 10
+_SPACE: Final = " \t\r\v\f"
+_DIRECTIVE: Final = re.compile(r"!\s*(include|includedir)\s+(.+)")
+_ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "s": " ", '"': '"', "'": "'", "\\": "\\"}
+
+Option = tuple[str, str | None]
+"""A name, with hyphens and without ``loose-``, and its value. Surrogate escapes stand for bytes that are not UTF-8."""
+
+
+def read_client_options(path: Path, depth: int = 0) -> Iterator[Option]:
+    """Yield the options for client programs in the file and in those that it includes. Raises OperationError."""
+    group = None
+    for number, raw in enumerate(_lines(path), 1):
+        line, where = raw.strip(_SPACE), f"{path}, line {number}"
+        if not line or line[0] in "#;":
+            continue
+        if line[0] == "!":
+            if depth == _MAX_DEPTH:
+                raise OperationError(f"{where}: the option files include one another. Remove the !include")
+            for included in _included(line, where):
+                yield from read_client_options(included, depth + 1)
+        elif line[0] == "[":
+            if "]" not in line:
+                raise OperationError(f"{where}: expected ] after the group's name")
+            group = line[1 : line.index("]")].strip(_SPACE).lower()
+        elif group is None:
+            raise OperationError(f"{where}: expected a group, such as [client], before the first option")
+        elif group in CLIENT_GROUPS:
+            name, has_value, value = _without_comment(line).partition("=")
+            name = name.strip(_SPACE).lower().replace("_", "-").removeprefix("loose-")
+            if not re.fullmatch(r"[\w.-]+", name):
+                raise OperationError(f"{where}: expected an option in the form name=value")
+            yield name, _unquote(value.strip(_SPACE)) if has_value else None
+
+
+def format_client_options(options: Mapping[str, str]) -> bytes:
+    """Return an option file from which a client program reads exactly these values."""
+    escapes = {ord(character): f"\\{letter}" for letter, character in _ESCAPES.items() if letter in 'nr"\\'}
+    lines = "".join(f'{name}="{value.translate(escapes)}"\n' for name, value in options.items())
+    return f"[client]\n{lines}".encode(errors="surrogateescape")
+
+
+def _lines(path: Path) -> list[str]:
+    try:
+        data = text_files.read_bytes(path)
+        if b"\0" in data:  # UTF-16 without a mark, or the encrypted .mylogin.cnf
+            raise text_files.NotTextError
+    except OSError as error:
+        raise OperationError(f"cannot read the option file {path}: {error.strerror}") from error
+    return re.split(r"\r\n|\r|\n", data.decode(errors="surrogateescape"))
+
+
+def _included(line: str, where: str) -> list[Path]:
+    match = _DIRECTIVE.fullmatch(line)
+    if match is None:
+        raise OperationError(f"{where}: expected !include FILE or !includedir DIRECTORY")
+    path = Path(match[2]).expanduser()
+    if match[1] == "include":
+        return [path]
+    try:
+        return sorted(file for file in path.iterdir() if file.suffix == ".cnf")
+    except OSError as error:
+        raise OperationError(f"{where}: cannot read the directory {path}: {error.strerror}") from error
+
+
+def _without_comment(line: str) -> str:
+    """Cut the line at the first ``#`` outside quotes."""
+    quote, escaped = "", False
+    for at, character in enumerate(line):
+        if character in "'\"" and not escaped:
+            quote = character if not quote else "" if quote == character else quote
+        if character == "#" and not quote:
+            return line[:at]
+        escaped = bool(quote) and character == "\\" and not escaped
+    return line
+
+
+def _unquote(value: str) -> str:
+    if len(value) > 1 and value[0] in "'\"" and value[-1] == value[0]:
+        value = value[1:-1]
+    return re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), value)

@@ -1,0 +1,200 @@
+"""The global settings under which a server loads a dump and applies a log exactly as the source wrote them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession, variable_name
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.store.source_variables import SourceVariables
+
+Settings = dict[str, str]
+"""Global variables by name, with values as SHOW VARIABLES prints them."""
+
+_GIB: Final = str(1 << 30)
+_WORKERS: Final = 4
+_ER_SLAVE_CONFIGURATION: Final = 1794
+GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
+
+_EXACT: Final = {
+    "replica_exec_mode": "STRICT",
+    # MariaDB's default lets a CREATE TABLE replace the table whose DROP was left out.
+    "replica_ddl_exec_mode": "STRICT",
+    "replica_type_conversions": "",
+    "replica_run_triggers_for_rbr": "NO",
+    "sql_replica_skip_counter": "0",
+    "init_replica": "",
+    "replicate_events_marked_for_skip": "REPLICATE",
+    "gtid_ignore_duplicates": "OFF",
+    "sql_generate_invisible_primary_key": "OFF",
+    "enforce_storage_engine": "",
+    "default_storage_engine": "InnoDB",
+}
+"""Settings with which a server would silently end up with other data."""
+_FROM_SOURCE: Final = (
+    *("default_storage_engine", "default_tmp_storage_engine", "innodb_default_row_format", "old_mode"),
+    *("explicit_defaults_for_timestamp", "automatic_sp_privileges", "system_versioning_alter_history"),
+    *("div_precision_increment", "group_concat_max_len", "default_week_format", "block_encryption_mode"),
+    *("max_sort_length", "max_sp_recursion_depth", "cte_max_recursion_depth"),
+)
+"""Settings that change a statement's result and are not logged with it, so they must be the source's."""
+PERMISSIVE: Final = {
+    "super_read_only": "OFF",
+    "read_only": "ON",  # the dump brings the application's accounts
+    "transaction_read_only": "OFF",
+    "tx_read_only": "OFF",
+    "rpl_semi_sync_source_enabled": "OFF",
+    "rpl_semi_sync_replica_enabled": "OFF",
+    "enforce_gtid_consistency": "ON",
+    "gtid_mode": "ON",
+    "gtid_strict_mode": "OFF",
+    "max_allowed_packet": _GIB,
+    "replica_max_allowed_packet": _GIB,
+    "replica_max_statement_time": "0.000000",
+    "lock_wait_timeout": str(LOCK_WAIT_TIMEOUT),
+    "log_bin_trust_function_creators": "ON",
+    "sql_require_primary_key": "OFF",
+    "innodb_force_primary_key": "OFF",
+    "restrict_fk_on_non_standard_key": "OFF",
+    "innodb_strict_mode": "OFF",
+    "sql_safe_updates": "OFF",
+    "strict_password_validation": "OFF",
+}
+"""Settings with which a server would refuse, or wait for ever for, something that the source has done."""
+_ANY_TRANSACTION: Final = {"gtid_mode": "ON_PERMISSIVE", "enforce_gtid_consistency": "OFF"}
+"""A server then applies transactions with and without GTIDs, while those of its own clients get GTIDs, and so show."""
+
+
+def exact_settings(variables: Settings, source: SourceVariables | None) -> Settings:
+    """Return the changes without which the server's data could silently differ from the source's."""
+    return _changes(variables, exact_values(source))
+
+
+def exact_values(source: SourceVariables | None) -> Settings:
+    """Return the values that `exact_settings` wants, for all flavours and versions."""
+    values = {} if source is None else source.global_values
+    copied = {
+        name: ("ON" if value else "OFF") if isinstance(value, bool) else str(value)
+        for name in _FROM_SOURCE
+        if (value := values.get(name)) is not None
+    }
+    return _EXACT | copied
+
+
+def loading_settings(variables: Settings, source: SourceVariables | None) -> Settings:
+    """Return the changes with which the server loads any dump of the source, exactly. Its gtid_mode stays."""
+    wanted = PERMISSIVE | exact_values(source)
+    return _changes(variables, {name: value for name, value in wanted.items() if name not in _ANY_TRANSACTION})
+
+
+def working_settings(
+    session: DbaSession, variables: Settings, *, parallel: bool, by_position: bool = False
+) -> Settings:
+    """Return the changes with which the server accepts all that the source has done, and applies it quickly."""
+    wanted = PERMISSIVE | (_ANY_TRANSACTION if by_position else {})
+    if variables.get("binlog_format") == "STATEMENT":
+        wanted["binlog_format"] = "MIXED"
+    workers = variable_name(variables, "replica_parallel_workers")
+    if not parallel or (by_position and session.version < (8, 0, 27)):  # a position cannot describe gaps
+        wanted[workers] = "0"
+    elif session.is_mariadb or session.version >= (8, 0, 27):  # earlier versions may not keep the order of commits
+        wanted[workers] = str(max(_WORKERS, int(variables[workers])))
+        wanted |= {"replica_parallel_type": "LOGICAL_CLOCK", "replica_preserve_commit_order": "ON"}
+    else:
+        wanted["replica_pending_jobs_size_max"] = _GIB
+    return _changes(variables, wanted)
+
+
+def check_fixed_settings(session: DbaSession, variables: Settings, source: SourceVariables | None, at: int) -> None:
+    """Raise OperationError for a setting that only a restart can change. `at`: when `source` was read, in Unix time."""
+    if problem := next(_fixed_problems(session, variables, source, at), None):
+        raise OperationError(f"{session.address} {problem}", Reason.SETTINGS)
+
+
+def change(session: DbaSession, wanted: Mapping[str, str], *, persist: bool = False) -> None:
+    """Change the settings that have other values. With `persist`, permanently if the server can."""
+    variables = session.variables()
+    session.run(*set_statements(variables, wanted, "PERSIST" if persist and session.can_persist else "GLOBAL"))
+    session.assume(_changes(variables, wanted))
+
+
+def run_while_read_only(session: DbaSession, *statements: str) -> None:
+    """Run statements that write, lifting super_read_only for just that long."""
+    is_set = session.variables().get("super_read_only") == "ON"
+    before, after = ([f"SET GLOBAL super_read_only = '{value}'"] * is_set for value in ("OFF", "ON"))
+    try:
+        session.run(*before, *statements, *after)
+    except (QueryError, Refused):
+        session.run(*after)
+        raise
+
+
+def set_statements(current: Settings, wanted: Mapping[str, str], scope: str = "GLOBAL") -> list[str]:
+    """Return the statements that change the `current` settings to the `wanted` ones."""
+    changes = _changes(current, wanted)
+    steps = [(name, value) for name, value in changes.items() if name != "gtid_mode"]
+    if "gtid_mode" in changes:  # it changes one step at a time, and is ON only under enforce_gtid_consistency
+        old, new = GTID_MODES.index(current["gtid_mode"]), GTID_MODES.index(changes["gtid_mode"])
+        if old < new:
+            steps += [("gtid_mode", mode) for mode in GTID_MODES[old + 1 : new + 1]]
+        else:
+            steps[:0] = [("gtid_mode", mode) for mode in reversed(GTID_MODES[new:old])]
+    return [f"SET {scope} {name} = {literal(name, value)}" for name, value in steps]
+
+
+def missing_options(variables: Settings, wanted: Mapping[str, str]) -> str:
+    """Return the wanted settings that the server lacks, as a phrase of lines for my.cnf; '' if it has them all."""
+    return " and ".join(f"{name} = {value}" for name, value in _changes(variables, wanted).items())
+
+
+def _changes(variables: Settings, wanted: Mapping[str, str]) -> Settings:
+    """Return the wanted settings that the server has, with another value."""
+    named = {variable_name(variables, name): value for name, value in wanted.items()}
+    return {name: value for name, value in named.items() if variables.get(name, value) != value}
+
+
+def literal(name: str, value: str) -> str:
+    if name == "enforce_storage_engine" and not value:
+        return "NULL"
+    return value if re.fullmatch(r"\d+(\.\d+)?", value, re.ASCII) else quote(value)
+
+
+def _can_replicate(session: DbaSession) -> bool:
+    """Return False for MySQL 5.7 that was started without a server_id, as it is by default. SET GLOBAL is too late."""
+    if session.is_mariadb or session.version >= (8,):
+        return True
+    try:
+        session.value("SHOW RELAYLOG EVENTS LIMIT 0")
+    except QueryError as error:
+        return error.code != _ER_SLAVE_CONFIGURATION
+    return True
+
+
+def _fixed_problems(session: DbaSession, variables: Settings, source: SourceVariables | None, at: int) -> Iterator[str]:
+    if not _can_replicate(session):
+        yield "was started without a server_id, or could not set up replication. Restart it with --server-id=1"
+    skip_errors = variable_name(variables, "replica_skip_errors")
+    if variables.get(skip_errors, "OFF") not in ("OFF", ""):
+        yield f"has {skip_errors}={variables[skip_errors]}, which hides lost changes. Restart it without that option"
+    if variables.get("secure_timestamp") == "YES":
+        yield "has secure_timestamp=YES, so it ignores the times of replayed statements. Restart it without that option"
+    if source is None:
+        return
+    values = source.global_values
+    names = values.get("lower_case_table_names")
+    if names is not None and (names == 0) != (variables["lower_case_table_names"] == "0"):
+        yield f"treats the case of table names differently. Initialize a server with lower_case_table_names={names}"
+    if values.get("partial_revokes") and variables.get("partial_revokes") == "OFF":
+        yield "would ignore the source's partial revokes. Run SET PERSIST partial_revokes = ON on it"
+    if values.get("time_zone") == "SYSTEM" and values.get("binlog_format", "ROW") != "ROW":
+        offset = "TIMESTAMPDIFF(SECOND, CONVERT_TZ({0}, 'SYSTEM', '+00:00'), {0})"
+        times = f"{offset.format('NOW()')}, {offset.format(f'FROM_UNIXTIME({at})')}"
+        if session.value(f"SELECT {source.utc_offset} IN ({times})") != "1":
+            yield (
+                f"has the system time zone {variables['system_time_zone']}, so replayed statements would store other "
+                f"times than on the source, which has {values.get('system_time_zone')}. Restart it with that zone in TZ"
+            )

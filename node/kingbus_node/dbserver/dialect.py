@@ -1,0 +1,323 @@
+"""The SQL of a flavor and version: how it spells statements, variables and privileges, and what it can do.
+
+This module is pure. It is the only place that compares a server's version, so a new release is added here.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final, Self
+
+from kingbus_node.binlog.constants import Flavor
+
+Options = Mapping[str, str | float]
+"""Options of CHANGE REPLICATION SOURCE or CHANGE MASTER, by their names without SOURCE_ or MASTER_."""
+
+_VERSION: Final = re.compile(r"\d+(?:\.\d+)*")
+_OLD_WORDS: Final = {"source": "master", "replica": "slave"}
+_NEW_WORDS: Final = {old: new for new, old in _OLD_WORDS.items()}
+
+
+def quote(value: str) -> str:
+    """Return a string literal, for a session without NO_BACKSLASH_ESCAPES."""
+    return "'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def quote_name(name: str) -> str:
+    return "`" + name.replace("`", "``") + "`"
+
+
+def old_variable(name: str) -> str:
+    """Return a variable's name in lower case, with master and slave for source and replica."""
+    return "_".join(_OLD_WORDS.get(word, word) for word in name.lower().split("_"))
+
+
+def new_variable(name: str) -> str:
+    """Return a variable's name in lower case, with source and replica for master and slave."""
+    return "_".join(_NEW_WORDS.get(word, word) for word in name.lower().split("_"))
+
+
+def version_number(version: str) -> tuple[int, ...]:
+    """Return the numbers that a version string starts with: (8, 4, 2) for ``8.4.2-log``."""
+    match = _VERSION.match(version)
+    return tuple(int(part) for part in match[0].split(".")) if match else ()
+
+
+@dataclass(frozen=True)
+class Dialect:
+    """A server's flavor, and its version as SELECT VERSION() prints it."""
+
+    flavor: Flavor
+    version_text: str
+
+    @classmethod
+    def of(cls, greeting: str) -> Self:
+        """Return the dialect of a handshake's version. MariaDB before 11 adds the prefix "5.5.5-" for old replicas."""
+        if "mariadb" in greeting.lower():
+            return cls(Flavor.MARIADB, greeting.removeprefix("5.5.5-"))
+        return cls(Flavor.MYSQL, greeting)
+
+    @cached_property
+    def version(self) -> tuple[int, ...]:
+        return version_number(self.version_text)
+
+    @property
+    def is_mariadb(self) -> bool:
+        return self.flavor is Flavor.MARIADB
+
+    @property
+    def product(self) -> str:
+        return "MariaDB" if self.is_mariadb else "MySQL"
+
+    def _mysql_since(self, *version: int) -> bool:
+        return not self.is_mariadb and self.version >= version
+
+    def _mariadb_since(self, *version: int) -> bool:
+        return self.is_mariadb and self.version >= version
+
+    # What it can do
+
+    @property
+    def has_server_uuid(self) -> bool:
+        """Whether a server and its GTIDs are named by server_uuid. Otherwise only server_id tells servers apart."""
+        return not self.is_mariadb
+
+    @property
+    def has_gtid_mode(self) -> bool:
+        """Whether GTIDs can be turned off."""
+        return not self.is_mariadb
+
+    @property
+    def has_super_read_only(self) -> bool:
+        return not self.is_mariadb
+
+    @property
+    def has_offline_mode(self) -> bool:
+        """Whether offline_mode fences it. Otherwise `init_connect` does."""
+        return not self.is_mariadb
+
+    @property
+    def has_set_persist(self) -> bool:
+        return self._mysql_since(8)
+
+    @property
+    def has_dynamic_privileges(self) -> bool:
+        return self._mysql_since(8)
+
+    @property
+    def has_channel_filters(self) -> bool:
+        """Whether each replication channel has filters of its own."""
+        return self.is_mariadb or self._mysql_since(8)
+
+    @property
+    def has_source_list(self) -> bool:
+        """Whether a replica can have a list of sources to fail over to."""
+        return self._mysql_since(8, 0, 23)
+
+    @property
+    def has_two_semi_sync_plugins(self) -> bool:
+        """Whether rpl_semi_sync_source exists beside rpl_semi_sync_master. MariaDB has semi-sync built in."""
+        return self._mysql_since(8, 0, 26)
+
+    @property
+    def keeps_commit_order(self) -> bool:
+        """Whether parallel appliers commit in the source's order."""
+        return self.is_mariadb or self._mysql_since(8, 0, 27)
+
+    @property
+    def oldest_managed(self) -> tuple[int, ...]:
+        """The flavor's oldest version that failover can manage. MariaDB's is the first with SLAVE MONITOR."""
+        return (10, 5, 9) if self.is_mariadb else (8, 0, 26)
+
+    @property
+    def can_be_managed(self) -> bool:
+        return self.version >= self.oldest_managed
+
+    @property
+    def max_channel_password(self) -> int:
+        """The bytes that it stores of a replication channel's password."""
+        return 96 if self.is_mariadb else 32
+
+    # Variables
+
+    @property
+    def identity_variable(self) -> str:
+        return "server_uuid" if self.has_server_uuid else "server_id"
+
+    @property
+    def position_variable(self) -> str:
+        """The variable to set to the GTIDs after which replication is to start."""
+        return "gtid_slave_pos" if self.is_mariadb else "gtid_purged"
+
+    @property
+    def time_limit_variable(self) -> str:
+        """The limit on the duration of a session's statements. 0 lifts it."""
+        return "max_statement_time" if self.is_mariadb else "max_execution_time"
+
+    @property
+    def required_for_failover(self) -> tuple[str, ...]:
+        """The variables that must be ON on the source and its candidates."""
+        return ("log_bin", "log_slave_updates") if self.is_mariadb else ("log_bin", "gtid_mode", "log_replica_updates")
+
+    @property
+    def semi_sync_settings(self) -> Mapping[str, str]:
+        """The settings, as SQL, with which every commit waits for one acknowledgement. The switch comes last."""
+        if self.is_mariadb:
+            return {
+                "rpl_semi_sync_master_timeout": "18446744073709551615",
+                "rpl_semi_sync_master_wait_point": "'AFTER_SYNC'",
+                "rpl_semi_sync_master_wait_no_slave": "1",
+                "rpl_semi_sync_master_enabled": "1",
+            }
+        return {
+            "rpl_semi_sync_source_timeout": "4294967295",
+            "rpl_semi_sync_source_wait_point": "'AFTER_SYNC'",
+            "rpl_semi_sync_source_wait_no_replica": "1",
+            "rpl_semi_sync_source_wait_for_replica_count": "1",
+            "rpl_semi_sync_source_enabled": "1",
+        }
+
+    # Privileges, as SHOW GRANTS names them
+
+    @property
+    def binlog_monitor_privilege(self) -> str:
+        """The privilege to list the binlogs."""
+        return "BINLOG MONITOR" if self._mariadb_since(10, 5, 2) else "REPLICATION CLIENT"
+
+    @property
+    def replica_monitor_privilege(self) -> str:
+        """The privilege for `show_channels`."""
+        return "SLAVE MONITOR" if self._mariadb_since(10, 5, 9) else "REPLICATION CLIENT"
+
+    @property
+    def fence_privilege(self) -> str:
+        """The privilege to log in while the server is fenced."""
+        return "CONNECTION ADMIN" if self.is_mariadb else "CONNECTION_ADMIN"
+
+    @property
+    def super_passes_fence(self) -> bool:
+        """Whether SUPER implies `fence_privilege`."""
+        return not self._mariadb_since(11, 0, 1)
+
+    @property
+    def definer_privilege(self) -> str:
+        """The privilege to create or alter an object of another definer."""
+        if self.is_mariadb:
+            return "SET USER"
+        return "SET_ANY_DEFINER" if self._mysql_since(8, 2) else "SET_USER_ID"
+
+    @property
+    def admin_privileges(self) -> tuple[str, ...]:
+        """The global privileges of the account that fences and promotes servers."""
+        if self.is_mariadb:
+            return (
+                *("REPLICATION SLAVE", "BINLOG MONITOR", "RELOAD", "PROCESS", "EVENT", "SET USER", "SLAVE MONITOR"),
+                *("CONNECTION ADMIN", "READ_ONLY ADMIN", "REPLICATION SLAVE ADMIN", "REPLICATION MASTER ADMIN"),
+                "SUPER",
+            )
+        return (
+            *("REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "PROCESS", "EVENT"),
+            *("CONNECTION_ADMIN", "SYSTEM_VARIABLES_ADMIN", "PERSIST_RO_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN"),
+            *("SYSTEM_USER", self.definer_privilege),
+        )
+
+    # Statements. A `channel` of None names none, which means all channels on MySQL, and the default one on MariaDB.
+
+    @property
+    def replica_keyword(self) -> str:
+        return "REPLICA" if self._mysql_since(8, 0, 23) else "SLAVE"
+
+    @property
+    def _source_keyword(self) -> str:
+        return "SOURCE" if self._mysql_since(8, 0, 23) else "MASTER"
+
+    @property
+    def show_channels(self) -> str:
+        return "SHOW ALL SLAVES STATUS" if self.is_mariadb else f"SHOW {self.replica_keyword} STATUS"
+
+    @property
+    def show_replicas(self) -> str:
+        return "SHOW REPLICAS" if self._mysql_since(8, 0, 23) else "SHOW SLAVE HOSTS"
+
+    @property
+    def show_binlog_status(self) -> str:
+        return "SHOW BINARY LOG STATUS" if self._mysql_since(8, 2) else "SHOW MASTER STATUS"
+
+    @property
+    def reset_binlogs(self) -> str:
+        return "RESET BINARY LOGS AND GTIDS" if self._mysql_since(8, 2) else "RESET MASTER"
+
+    @property
+    def disable_on_replica(self) -> str:
+        """The clause that gives an event the status of a replicated one."""
+        return "DISABLE ON REPLICA" if self._mysql_since(8, 2) else "DISABLE ON SLAVE"
+
+    @property
+    def brief_query_prefix(self) -> str:
+        """The SQL in front of a query that must not wait long for a lock."""
+        return "SET STATEMENT max_statement_time = 0.5 FOR " if self.is_mariadb else ""
+
+    @property
+    def all_channels(self) -> str:
+        """The words after START and STOP that mean every channel."""
+        return "ALL SLAVES" if self.is_mariadb else self.replica_keyword
+
+    def change_source(self, options: Options, channel: str | None = None) -> str:
+        """Return the statement that sets a channel's options. MariaDB takes AUTO_POSITION for MASTER_USE_GTID."""
+        change = "CHANGE REPLICATION SOURCE" if self._source_keyword == "SOURCE" else "CHANGE MASTER"
+        assignments = ", ".join(self._source_option(name, value) for name, value in options.items())
+        return self._for_channel(change, f"TO {assignments}", channel)
+
+    def start_replica(self, channel: str | None = None, clause: str = "") -> str:
+        """Return the statement that starts a channel. `clause` names a thread, or where to stop."""
+        return self._for_channel(f"START {self.replica_keyword}", clause, channel)
+
+    def stop_replica(self, channel: str | None = None, thread: str = "") -> str:
+        return self._for_channel(f"STOP {self.replica_keyword}", thread, channel)
+
+    def delete_channel(self, channel: str | None = None) -> str:
+        return self._for_channel(f"RESET {self.replica_keyword}", "ALL", channel)
+
+    def _for_channel(self, verb: str, clause: str, channel: str | None) -> str:
+        if channel is None:
+            words = [verb, clause]
+        elif self.is_mariadb:
+            words = [verb, quote(channel), clause]
+        else:
+            words = [verb, clause, f"FOR CHANNEL {quote(channel)}"]
+        return " ".join(filter(None, words))
+
+    def _source_option(self, name: str, value: str | float) -> str:
+        if name == "AUTO_POSITION" and self.is_mariadb:
+            return f"MASTER_USE_GTID = {'slave_pos' if value else 'no'}"
+        keyword = self._source_keyword
+        option = f"GET_{keyword}_PUBLIC_KEY" if name == "GET_PUBLIC_KEY" else f"{keyword}_{name}"
+        return f"{option} = {quote(value) if isinstance(value, str) else value}"
+
+    # Its own programs. Of several names, the first is preferred.
+
+    @property
+    def client_programs(self) -> tuple[str, ...]:
+        return ("mariadb", "mysql") if self.is_mariadb else ("mysql",)
+
+    @property
+    def dump_programs(self) -> tuple[str, ...]:
+        return ("mariadb-dump", "mysqldump") if self.is_mariadb else ("mysqldump",)
+
+    @property
+    def binlog_program(self) -> str:
+        return "mariadb-binlog" if self.is_mariadb else "mysqlbinlog"
+
+    # Advice for a DBA, to follow "then" or "or"
+
+    @property
+    def how_to_upgrade(self) -> str:
+        """How to bring the system tables of an earlier version up to date."""
+        return "run mariadb-upgrade on it" if self.is_mariadb else "restart it once with --upgrade=FORCE"
+
+    @property
+    def how_to_unfence(self) -> str:
+        return "clear offline_mode" if self.has_offline_mode else "remove the SIGNAL from init_connect"

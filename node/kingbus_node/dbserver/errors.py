@@ -1,0 +1,73 @@
+"""Errors in talking to a server, classified by whether a retry helps or an administrator must act."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class Cause(StrEnum):
+    """The failures of replication that code tells apart from the others. The API reports these values."""
+
+    NO_SPACE = "no_space"  # on the leader, or on too many followers
+    TRANSACTIONS_MISSING = "transactions_missing"  # the source has lost or purged them; the message gives no remedy
+
+
+class ServerError(Exception):
+    """The base class. The message is shown to users, and never contains a secret."""
+
+
+class Disconnected(ServerError):
+    """A lost connection or an unreachable server. Retry soon."""
+
+
+class QueryError(ServerError):
+    """The server's error for a statement. `code` is MySQL's error number."""
+
+    def __init__(self, code: int, text: str) -> None:
+        super().__init__(f"{text} (error {code})")
+        self.code = code
+        self.text = text
+
+
+class StreamError(ServerError):
+    """An invalid binlog stream. Reconnect and resume; if the source's own file is corrupt, the error recurs."""
+
+
+class Refused(ServerError):
+    """A refusal by the source (with its error `code`) or by Kingbus, which lasts until an administrator acts.
+    `missing`: the GTIDs at issue, if known: purged on the source, or in the log but not on the source.
+    """
+
+    def __init__(
+        self, message: str, *, code: int | None = None, missing: str | None = None, cause: Cause | None = None
+    ) -> None:
+        super().__init__(message)
+        self.code = code
+        self.missing = missing
+        self.cause = cause
+
+
+class LoginRefused(Refused):
+    """A refusal during the login. MySQL sends the same codes later on for a missing privilege."""
+
+
+class StillStopping(Refused):
+    """A replica that is still carrying out Kingbus's STOP REPLICA. Wait for it: further statements would queue up."""
+
+
+class DumpError(ServerError):
+    """An ERR packet that ended a dump, with the `code`, `sqlstate` and `text` that the source sent."""
+
+    def __init__(self, code: int, sqlstate: str, text: str) -> None:
+        super().__init__(f"{text} (error {code}, SQLSTATE {sqlstate})")
+        self.code = code
+        self.sqlstate = sqlstate
+        self.text = text
+
+
+class Stopped(ServerError):
+    """A stop request that interrupted a wait."""
+
+
+class DeadlineMissedError(ServerError):
+    """A change to a server was not made because its deadline had passed: another node may be the leader by now."""

@@ -1,0 +1,5 @@
+"""One reader for each fact about a server. Each takes `Queries`, changes nothing, and returns a frozen value.
+
+There is no snapshot of everything. The order of reads matters to some callers, and some statements hang while commits
+wait for an acknowledgement, so each caller reads the facts that it needs.
+"""

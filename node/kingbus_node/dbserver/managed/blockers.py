@@ -1,0 +1,74 @@
+"""Finds the sessions on a server that would block a switchover, and describes them for an administrator."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
+from kingbus_node.dbserver.queries import Queries
+
+_MAX_LISTED: Final = 3
+_ER_RPL_CANT_STOP_REPLICA_WHILE_LOCKED_BACKUP: Final = 3857
+_WRITE: Final = re.compile(
+    r"(?:\s|/\*.*?\*/)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD|ALTER|CREATE|DROP|TRUNCATE|RENAME|OPTIMIZE|REPAIR)\b",
+    re.IGNORECASE | re.DOTALL,
+)
+
+
+def long_writes(sessions: Iterable[ServerSession], seconds: int) -> str:
+    """Describe the sessions whose write statement has been running for at least `seconds`, or return ''.
+
+    Only the statement's first word is shown, because the rest may hold passwords or customer data.
+    """
+    return _join(
+        [
+            f"{_describe(session.id, session.user, session.host)}, {write[1].upper()} running for {session.seconds} s"
+            for session in sorted(sessions, key=lambda session: -session.seconds)
+            if session.user != "system user"
+            and session.seconds >= seconds
+            and (write := _WRITE.match(session.statement))
+        ]
+    )
+
+
+def read_only_blockers(server: Queries) -> str:
+    return (
+        long_writes(read_sessions(server), 1) or _lock_holders(server, "GLOBAL") or "a session that holds a table lock"
+    )
+
+
+def backup_lock_holder(server: Queries) -> str:
+    """Describe who holds MySQL's backup lock on a replica, or return ''. While it is held, STOP REPLICA fails."""
+    try:
+        # The server takes the lock before it looks for the channel, so this stops nothing and needs no more privileges.
+        server.query("STOP REPLICA SQL_THREAD FOR CHANNEL 'kingbus_backup_lock_check'")
+    except (QueryError, Refused) as error:
+        if error.code == _ER_RPL_CANT_STOP_REPLICA_WHILE_LOCKED_BACKUP:
+            return _lock_holders(server, "BACKUP LOCK") or "a session"
+    return ""
+
+
+def _lock_holders(server: Queries, kind: str) -> str:
+    """Describe the sessions that hold this kind of metadata lock; '' if the account cannot read performance_schema."""
+    try:
+        rows = server.query(
+            "SELECT DISTINCT PROCESSLIST_ID, PROCESSLIST_USER, PROCESSLIST_HOST "
+            "FROM performance_schema.metadata_locks JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID "
+            f"WHERE OBJECT_TYPE = '{kind}' AND LOCK_STATUS = 'GRANTED' AND LOCK_DURATION <> 'TRANSACTION' "
+            "AND PROCESSLIST_ID IS NOT NULL"
+        )
+    except (QueryError, Refused):
+        return ""
+    return _join([_describe(*row) for row in rows])
+
+
+def _describe(number: object, user: str | None, host: str | None) -> str:
+    return f"session {number} ({user}@{host})"
+
+
+def _join(sessions: Sequence[str]) -> str:
+    more = f" and {len(sessions) - _MAX_LISTED} more" if len(sessions) > _MAX_LISTED else ""
+    return " and ".join(sessions[:_MAX_LISTED]) + more

@@ -1,0 +1,67 @@
+"""Opens an admin connection of the server's flavor."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import OnConnect, ServerConnection, read_user
+from kingbus_node.dbserver.errors import Refused
+from kingbus_node.dbserver.executor import Executor, RealExecutor
+from kingbus_node.dbserver.managed.base import (
+    LOCK_WAIT_TIMEOUT,
+    RESPONSE_TIMEOUT,
+    ClusterIdentity,
+    ManagedServer,
+    admin_settings,
+)
+from kingbus_node.dbserver.managed.mariadb import MariadbServer
+from kingbus_node.dbserver.managed.mysql import MysqlServer
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.wakeup import Wakeup
+
+
+def managed_server(server: Executor, cluster: ClusterIdentity, *, old_plugin: bool = False) -> ManagedServer:
+    """Administer a server through a session that is already open, and that the caller closes."""
+    return _server_class(server)(server, cluster, old_plugin=old_plugin)
+
+
+def connect_admin(
+    endpoint: Address,
+    settings: SourceSettings,
+    uuid: str,
+    wakeup: Wakeup | None = None,
+    on_connect: OnConnect | None = None,
+) -> ManagedServer:
+    """Log in with the admin account from `settings`. `uuid` is the cluster's UUID as a replica."""
+    log_in = partial(_log_in, endpoint, settings, uuid, wakeup or Wakeup(), on_connect)
+    server, cluster = log_in()
+    return _server_class(server)(server, cluster, reconnect=log_in)
+
+
+def _server_class(server: Executor) -> type[ManagedServer]:
+    return MariadbServer if server.dialect.is_mariadb else MysqlServer
+
+
+def _log_in(
+    endpoint: Address, settings: SourceSettings, uuid: str, wakeup: Wakeup, on_connect: OnConnect | None
+) -> tuple[Executor, ClusterIdentity]:
+    administrator = admin_settings(settings)
+    connection = ServerConnection.open(endpoint, administrator, wakeup, on_connect, RESPONSE_TIMEOUT)
+    try:
+        connection.set_timeout(RESPONSE_TIMEOUT)
+        connection.enable_multi_statements()
+        dialect = connection.dialect
+        if not dialect.is_mariadb and not dialect.can_be_managed:  # an old MariaDB can at least be polled
+            raise Refused(
+                f"{endpoint} is MySQL {dialect.version_text}, but failover needs MySQL 8.0.26 or newer: upgrade it, "
+                "or set source.failover.mode to off"
+            )
+        # Override the defaults: a transaction prevents setting read_only, and some SQL modes change the syntax.
+        connection.query(f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}")
+        connection_id = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
+        accounts = frozenset((read_user(settings), read_user(administrator)))
+        return RealExecutor(connection), ClusterIdentity(connection_id, accounts, uuid, settings.server_id)
+    except BaseException:
+        connection.close()
+        raise

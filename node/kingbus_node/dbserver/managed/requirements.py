@@ -1,0 +1,66 @@
+"""The rules that a source or candidate must meet for failover to lose nothing. They are pure: each takes facts, and
+yields a phrase that follows the server's address in status.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.grants import Grants
+from kingbus_node.dbserver.facts.semi_sync import SemiSync
+from kingbus_node.dbserver.facts.variables import Variables
+
+MIN_SEMI_SYNC_TIMEOUT: Final = 7 * 86_400_000
+"""Shortest safe semi-sync timeout, in milliseconds. After the timeout, a partitioned source commits unacknowledged."""
+FLUSH_AT_COMMIT: Final = "innodb_flush_log_at_trx_commit"
+LOSSY_FLUSH: Final = ("0", "2")
+"""With these values a crash loses transactions that the binlog keeps, which hides the loss."""
+OPTIONAL_GRANT: Final = "SELECT ON performance_schema.*"
+"""Lets the admin account on MySQL name the session that holds a lock, and read all settings of a replica."""
+SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
+SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
+JUDGED_VARIABLES: Final = ("replica_skip_errors", "replica_exec_mode", FLUSH_AT_COMMIT)
+"""The variables that `promotion_blockers` needs, besides `Dialect.required_for_failover`."""
+
+
+def semi_sync_risks(semi_sync: SemiSync) -> Iterator[str]:
+    """Yield the reasons why clients of a source may see commits that the cluster lacks."""
+    if not semi_sync.is_installed:
+        yield "has no semi-sync plugin"
+        return
+    if not semi_sync.is_enabled:
+        yield "has semi-sync off"
+    elif not semi_sync.is_active:
+        yield "has fallen back from semi-sync to asynchronous replication"
+    if semi_sync.timeout < MIN_SEMI_SYNC_TIMEOUT:
+        yield f"has a semi-sync timeout of only {semi_sync.timeout / 1000:g} s"
+    if semi_sync.wait_point != "AFTER_SYNC":
+        yield f"shows transactions before they are acknowledged (semi-sync's wait point is {semi_sync.wait_point})"
+    if not semi_sync.waits_without_replicas:
+        yield "skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF)"
+
+
+def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSync, admin: Grants) -> Iterator[str]:
+    """Yield the reasons why a server cannot be the source. `admin`: the privileges of the admin account."""
+    for name in dialect.required_for_failover:
+        if variables.get(name) != "ON":
+            yield f"has {name} off"
+    if not dialect.can_be_managed:
+        oldest = ".".join(map(str, dialect.oldest_managed))
+        yield f"runs {dialect.product} {dialect.version_text}: expected {oldest} or newer"
+    elif not semi_sync.is_installed:
+        yield f"lacks semi-sync: INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME '{SEMI_SYNC_LIBRARY}'"
+    if missing := admin.missing(dialect.admin_privileges):
+        # In the binlog, it would be errant on a candidate, and could stop replicas of other versions.
+        yield f"lacks privileges for the admin account. Run there with sql_log_bin = 0: {admin.statement(missing)}"
+    if variables.get("replica_skip_errors", "OFF") != "OFF" or variables.get("replica_exec_mode") == "IDEMPOTENT":
+        yield "ignores replication errors: check slave_skip_errors and replica_exec_mode"
+    if variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH:
+        yield f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {FLUSH_AT_COMMIT} = 1, also in my.cnf"
+
+
+def passes_fence(dialect: Dialect, grants: Grants) -> bool:
+    """Return whether an account can log in while the server is fenced."""
+    return grants.has(dialect.fence_privilege) or (dialect.super_passes_fence and grants.has("SUPER"))
