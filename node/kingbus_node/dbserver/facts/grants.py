@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Self
 
+from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.queries import Queries
 
 ALL: Final = "ALL PRIVILEGES"
@@ -16,7 +17,8 @@ _QUOTED: Final = r"""`(?:[^`]|``)*`|'(?:[^'\\]|''|\\.)*'|"(?:[^"]|"")*\""""
 _NAME: Final = rf"(?:{_QUOTED}|[^\s`'\"@.]+)"
 _ROW: Final = re.compile(
     rf"(?P<verb>GRANT|REVOKE) (?P<privileges>[A-Z0-9_, ]+?) ON (?P<scope>{_NAME}\.{_NAME}) (?:TO|FROM) "
-    rf"(?P<grantee>{_NAME}(?:@(?:{_QUOTED}|\S+))?)(?P<rest>.*)",
+    # MySQL 5.7 puts an account between single quotes, and escapes nothing.
+    rf"(?:'(?P<user>.*?)'@'(?P<host>[^']*)'|(?P<grantee>{_NAME}(?:@(?:{_QUOTED}|\S+))?))(?P<rest>.*)",
     re.DOTALL,
 )
 
@@ -91,7 +93,7 @@ def _grant(row: re.Match[str]) -> Grant:
     return Grant(
         privileges=frozenset(name.strip() for name in row["privileges"].split(",")),
         scope=".".join(map(_unquote, re.findall(_NAME, row["scope"]))),
-        grantee=row["grantee"],
+        grantee=row["grantee"] or f"{quote(row['user'])}@{quote(row['host'])}",
         with_grant_option=" WITH GRANT OPTION" in re.sub(_QUOTED, "", row["rest"]),
     )
 
