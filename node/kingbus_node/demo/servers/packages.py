@@ -105,13 +105,13 @@ def debian_mirrors(sources: Iterable[AptSource]) -> list[AptSource]:
     Third parties use Debian's suite names and `main` too, so this is only a ranking: first by Debian's keyring, then by
     a URI that ends in /debian. Security archives are skipped, because they lack most packages.
     """
-    ranked: dict[str, tuple[int, AptSource]] = {}
+    ranked: dict[str, tuple[tuple[bool, bool], AptSource]] = {}
     for source in sources:
         uri = source.uri.rstrip("/")
         has_debian_suite = any(map(_DEBIAN_SUITE.match, source.suites))
         if uri.startswith("cdrom:") or "main" not in source.components or not has_debian_suite:
             continue
-        rank = -2 * ("debian-archive" in source.signed_by) - uri.endswith("/debian")
+        rank = ("debian-archive" not in source.signed_by, not uri.endswith("/debian"))  # the best sorts first
         if uri not in ranked or rank < ranked[uri][0]:
             ranked[uri] = (rank, source)
     return [source for _, source in sorted(ranked.values(), key=lambda item: item[0])]
