@@ -141,6 +141,16 @@ class Dialect:
         """The bytes that it stores of a replication channel's password."""
         return 96 if self.is_mariadb else 32
 
+    @property
+    def keeps_relay_logs(self) -> bool:
+        """Whether a replica by GTID applies its old relay logs after a restart. MariaDB discards them."""
+        return not self.is_mariadb
+
+    @property
+    def has_separate_position(self) -> bool:
+        """Whether replication starts from a position that can be set at will, whatever the server's binlog has."""
+        return self.is_mariadb
+
     # Variables
 
     @property
