@@ -151,6 +151,21 @@ class Dialect:
         """Whether replication starts from a position that can be set at will, whatever the server's binlog has."""
         return self.is_mariadb
 
+    @property
+    def commits_gtids_with_rows(self) -> bool:
+        """Whether InnoDB records each commit's GTID. Otherwise a crash can leave changes whose GTIDs are lost."""
+        return not self.is_mariadb
+
+    @property
+    def applier_can_run_triggers(self) -> bool:
+        """Whether a setting can make row events run triggers."""
+        return self.is_mariadb
+
+    @property
+    def generates_primary_keys(self) -> bool:
+        """Whether a table can have a generated invisible primary key, which a setting hides from information_schema."""
+        return self._mysql_since(8, 0, 30)
+
     # Variables
 
     @property
@@ -274,6 +289,22 @@ class Dialect:
     def all_channels(self) -> str:
         """The words after START and STOP that mean every channel."""
         return "ALL SLAVES" if self.is_mariadb else self.replica_keyword
+
+    @property
+    def usable_index_condition(self) -> str:
+        """The condition on information_schema.STATISTICS for an index that queries may use."""
+        if self._mariadb_since(10, 6):
+            return "IGNORED = 'NO'"
+        return "IS_VISIBLE = 'YES'" if self._mysql_since(8) else "TRUE"
+
+    def set_gtids(self, executed: str, applied: str) -> tuple[str, ...]:
+        """Return the statements that give a server its GTIDs after `reset_binlogs`. See `has_separate_position`."""
+        if self.is_mariadb:
+            return (
+                f"SET GLOBAL gtid_binlog_state = {quote(executed)}",
+                f"SET GLOBAL gtid_slave_pos = {quote(applied)}",
+            )
+        return (f"SET GLOBAL gtid_purged = {quote(executed)}",)
 
     def change_source(self, options: Options, channel: str | None = None) -> str:
         """Return the statement that sets a channel's options. MariaDB takes AUTO_POSITION for MASTER_USE_GTID."""
