@@ -37,8 +37,9 @@ from kingbus_node.dbserver.managed.requirements import (
     promotion_blockers,
     semi_sync_risks,
 )
-from kingbus_node.dbserver.managed.status import FILTERED, JOURNAL_SCHEMA, PROVISION_LOCK, ServerStatus
+from kingbus_node.dbserver.managed.status import FILTERED, ServerStatus
 from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
+from kingbus_node.dbserver.markers import has_unfinished_work
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -58,10 +59,6 @@ _ACK_WAIT_STATE: Final = "semi-sync ACK"
 """Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
 _PROBE: Final = "FOR CHANNEL 'kingbus_"
 """Part of the statements with which Kingbus tests a MySQL server. They do not concern its replication."""
-_UNFINISHED: Final = (
-    f"SELECT 1 FROM DUAL WHERE IS_USED_LOCK('{PROVISION_LOCK}') "
-    f"OR EXISTS (SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '{JOURNAL_SCHEMA}')"
-)
 _KILL_ROUNDS: Final = 20
 _POLLED_VARIABLES: Final = (
     *("server_id", "server_uuid", "max_connections", "event_scheduler", "persisted_globals_load"),
@@ -196,7 +193,7 @@ class ManagedServer(ABC):
             stopping="" if upstream is None else self._stopping(),
             old_plugin=dialect.has_two_semi_sync_plugins and semi_sync.has_old_names,
             unproven_boot=self._unproven_boot(),
-            unfinished=bool(server.query(_UNFINISHED)),
+            unfinished=has_unfinished_work(server),
         )
 
     def _backup_blocker(self) -> str:

@@ -13,6 +13,8 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA as JOURNAL_SCHEMA
+from kingbus_node.dbserver.markers import PROVISION_LOCK as PROVISION_LOCK
 
 MARIADB_START_FENCED: Final[Mapping[str, str]] = {"read_only": "ON", "init_connect": FENCE_INIT_CONNECT}
 """The options with which MariaDB starts fenced."""
@@ -23,10 +25,6 @@ START_FENCED_ADVICE: Final[Mapping[Flavor, str]] = {
         "init_connect of its own, add a semicolon and that to the value"
     ),
 }
-PROVISION_LOCK: Final = "kingbus_provision"
-"""The named lock that a command holds while it changes a server with the DBA's account."""
-JOURNAL_SCHEMA: Final = "kingbus_restore"
-"""The database in which such a command records its work until it has finished."""
 FILTERED: Final = "filters writes out of its binlog"
 
 
