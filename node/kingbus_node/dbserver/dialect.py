@@ -166,6 +166,21 @@ class Dialect:
         """Whether a table can have a generated invisible primary key, which a setting hides from information_schema."""
         return self._mysql_since(8, 0, 30)
 
+    @property
+    def has_atomic_create_select(self) -> bool:
+        """Whether CREATE TABLE … SELECT is one transaction, as enforce_gtid_consistency requires."""
+        return self._mysql_since(8, 0, 21)
+
+    @property
+    def relies_on_performance_schema(self) -> bool:
+        """Whether only performance_schema shows who holds a lock, and all settings of a replica."""
+        return not self.is_mariadb
+
+    @property
+    def takes_password_hash(self) -> bool:
+        """Whether IDENTIFIED BY PASSWORD sets the password of its default authentication plugin."""
+        return self.is_mariadb
+
     # Variables
 
     @property

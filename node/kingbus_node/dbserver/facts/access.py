@@ -49,3 +49,8 @@ class Access:
 
 def read_access(server: Queries) -> Access:
     return Access.of(server.dialect, read_variables(server, ACCESS_VARIABLES))
+
+
+def read_init_connect(server: Queries) -> str:
+    """Return all of init_connect. SHOW VARIABLES has only the characters of utf8mb3."""
+    return bytes.fromhex(server.value("SELECT HEX(@@GLOBAL.init_connect)")).decode(errors="replace")

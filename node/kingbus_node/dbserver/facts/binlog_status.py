@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.queries import Queries
 
 _FILTERS: Final = ("Binlog_Do_DB", "Binlog_Ignore_DB")
@@ -24,3 +26,13 @@ def read_binlog_status(server: Queries) -> BinlogStatus | None:
         filters = {name.lower(): value for name in _FILTERS if (value := row[name])}
         return BinlogStatus(FilePosition(row["File"] or "", int(row["Position"] or 0)), filters)
     return None
+
+
+def check_may_list_binlogs(server: Queries) -> None:
+    """Raise Refused if the account lacks `Dialect.binlog_monitor_privilege`."""
+    if not server.dialect.is_mariadb:
+        server.query("SHOW BINARY LOGS")
+        return
+    # MariaDB blocks statements about existing binlogs while its commits wait for a semi-sync replica.
+    with contextlib.suppress(QueryError):
+        server.query("SHOW BINLOG EVENTS IN 'no such file'")

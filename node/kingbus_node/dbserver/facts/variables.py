@@ -69,6 +69,14 @@ def read_persisted(server: Queries) -> Variables:
     return Variables({str(name): value or "" for name, value in rows})
 
 
+def read_set_since_start(server: Queries) -> frozenset[str]:
+    """Return the names of the variables that have their value from SET GLOBAL. Only MariaDB answers this."""
+    rows = server.query(
+        "SELECT LOWER(VARIABLE_NAME) FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN = 'SQL'"
+    )
+    return frozenset(str(name) for (name,) in rows)
+
+
 def _show_global(server: Queries, kind: str, names: Iterable[str] | None) -> Variables:
     where = ""
     if names is not None:
