@@ -16,6 +16,7 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError
 from kingbus_node.store.errors import StoreError
@@ -83,14 +84,16 @@ class Progress(Observer):
             click.echo("\r\x1b[K", nl=False, err=True)
 
 
-def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str) -> DbaSession:
+def log_in(
+    logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job = Job.FILL
+) -> DbaSession:
     """Use the first login that a server accepts, which may have its own accounts or already the source's. `option`
     names the file with the source's login.
     """
     refusals = []
     for login in logins:
         try:
-            return DbaSession(login, server, observer)
+            return DbaSession(login, server, observer, job=job)
         except Refused as error:
             if error.code not in _UNKNOWN_LOGIN:
                 raise

@@ -1,14 +1,15 @@
 """Sends changes to a server, or records them for a dry run. Queries are sent in both cases.
 
 A job has one list of steps, and does not ask which kind of run it is in. Whatever depends on the changes having been
-made, such as a wait or a check of the result, goes through `Executor.after_changes`.
+made, such as a wait or a check of the result, goes through `Executor.after_changes`. A change that is not a statement,
+such as writing a file, goes through `Executor.perform`.
 """
 
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeVar
+from typing import TypeVar, overload
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.queries import Queries, Row
@@ -40,8 +41,18 @@ class Executor(Queries):
         """Return a password or its hash for use in a statement; in a dry run, a placeholder."""
 
     @abstractmethod
-    def after_changes(self, action: Callable[[], _T], assumed: _T) -> _T:
+    def perform(self, action: Callable[[], _T], preview: Callable[[], _T]) -> _T:
+        """Make a change by other means than `run`. A dry run calls `preview` instead, which shows the change."""
+
+    @overload
+    def after_changes(self, action: Callable[[], _T]) -> _T | None: ...
+
+    @overload
+    def after_changes(self, action: Callable[[], _T], assumed: _T) -> _T: ...
+
+    def after_changes(self, action: Callable[[], _T], assumed: _T | None = None) -> _T | None:
         """Return the result of an action that needs the changes so far. A dry run skips it, and returns `assumed`."""
+        return self.perform(action, lambda: assumed)
 
     def close(self) -> None:
         if isinstance(self._server, ServerConnection):
@@ -68,7 +79,7 @@ class RealExecutor(Executor):
     def secret(self, value: str, name: str = "password") -> str:  # noqa: ARG002
         return value
 
-    def after_changes(self, action: Callable[[], _T], assumed: _T) -> _T:  # noqa: ARG002
+    def perform(self, action: Callable[[], _T], preview: Callable[[], _T]) -> _T:  # noqa: ARG002
         return action()
 
 
@@ -86,5 +97,5 @@ class RecordingExecutor(Executor):
     def secret(self, value: str, name: str = "password") -> str:  # noqa: ARG002
         return f"<{name}>"
 
-    def after_changes(self, action: Callable[[], _T], assumed: _T) -> _T:  # noqa: ARG002
-        return assumed
+    def perform(self, action: Callable[[], _T], preview: Callable[[], _T]) -> _T:  # noqa: ARG002
+        return preview()

@@ -18,6 +18,7 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import check_fixed_settings
+from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.clone import clone_obstacle
 from kingbus_node.provision.cluster import ClusterView
@@ -117,7 +118,7 @@ def _read_record(session: DbaSession, command: Command) -> FillJournal | None:
 
 
 def _check_server(
-    session: DbaSession, variables: dict[str, str], cluster: ClusterView, command: Command, *, is_new: bool
+    session: DbaSession, variables: Variables, cluster: ClusterView, command: Command, *, is_new: bool
 ) -> None:
     """Refuse a server that must not be filled, or could not replicate. Only one that `is_new` must be empty."""
     name = session.address

@@ -7,9 +7,10 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession, variable_name
+from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.store.source_variables import SourceVariables
 
 Settings = dict[str, str]
@@ -69,7 +70,7 @@ _ANY_TRANSACTION: Final = {"gtid_mode": "ON_PERMISSIVE", "enforce_gtid_consisten
 """A server then applies transactions with and without GTIDs, while those of its own clients get GTIDs, and so show."""
 
 
-def exact_settings(variables: Settings, source: SourceVariables | None) -> Settings:
+def exact_settings(variables: Variables, source: SourceVariables | None) -> Settings:
     """Return the changes without which the server's data could silently differ from the source's."""
     return _changes(variables, exact_values(source))
 
@@ -85,23 +86,23 @@ def exact_values(source: SourceVariables | None) -> Settings:
     return _EXACT | copied
 
 
-def loading_settings(variables: Settings, source: SourceVariables | None) -> Settings:
+def loading_settings(variables: Variables, source: SourceVariables | None) -> Settings:
     """Return the changes with which the server loads any dump of the source, exactly. Its gtid_mode stays."""
     wanted = PERMISSIVE | exact_values(source)
     return _changes(variables, {name: value for name, value in wanted.items() if name not in _ANY_TRANSACTION})
 
 
 def working_settings(
-    session: DbaSession, variables: Settings, *, parallel: bool, by_position: bool = False
+    session: DbaSession, variables: Variables, *, parallel: bool, by_position: bool = False
 ) -> Settings:
     """Return the changes with which the server accepts all that the source has done, and applies it quickly."""
     wanted = PERMISSIVE | (_ANY_TRANSACTION if by_position else {})
     if variables.get("binlog_format") == "STATEMENT":
         wanted["binlog_format"] = "MIXED"
-    workers = variable_name(variables, "replica_parallel_workers")
-    if not parallel or (by_position and session.version < (8, 0, 27)):  # a position cannot describe gaps
+    workers = variables.own_name("replica_parallel_workers")
+    if not parallel or (by_position and not session.dialect.keeps_commit_order):  # a position cannot describe gaps
         wanted[workers] = "0"
-    elif session.is_mariadb or session.version >= (8, 0, 27):  # earlier versions may not keep the order of commits
+    elif session.dialect.keeps_commit_order:
         wanted[workers] = str(max(_WORKERS, int(variables[workers])))
         wanted |= {"replica_parallel_type": "LOGICAL_CLOCK", "replica_preserve_commit_order": "ON"}
     else:
@@ -109,7 +110,7 @@ def working_settings(
     return _changes(variables, wanted)
 
 
-def check_fixed_settings(session: DbaSession, variables: Settings, source: SourceVariables | None, at: int) -> None:
+def check_fixed_settings(session: DbaSession, variables: Variables, source: SourceVariables | None, at: int) -> None:
     """Raise OperationError for a setting that only a restart can change. `at`: when `source` was read, in Unix time."""
     if problem := next(_fixed_problems(session, variables, source, at), None):
         raise OperationError(f"{session.address} {problem}", Reason.SETTINGS)
@@ -124,16 +125,18 @@ def change(session: DbaSession, wanted: Mapping[str, str], *, persist: bool = Fa
 
 def run_while_read_only(session: DbaSession, *statements: str) -> None:
     """Run statements that write, lifting super_read_only for just that long."""
-    is_set = session.variables().get("super_read_only") == "ON"
-    before, after = ([f"SET GLOBAL super_read_only = '{value}'"] * is_set for value in ("OFF", "ON"))
+    if session.variables().get("super_read_only") != "ON":
+        session.run(*statements)
+        return
+    lift, restore = (f"SET GLOBAL super_read_only = '{value}'" for value in ("OFF", "ON"))
     try:
-        session.run(*before, *statements, *after)
+        session.run(lift, *statements, restore)
     except (QueryError, Refused):
-        session.run(*after)
+        session.run(restore)
         raise
 
 
-def set_statements(current: Settings, wanted: Mapping[str, str], scope: str = "GLOBAL") -> list[str]:
+def set_statements(current: Variables, wanted: Mapping[str, str], scope: str = "GLOBAL") -> list[str]:
     """Return the statements that change the `current` settings to the `wanted` ones."""
     changes = _changes(current, wanted)
     steps = [(name, value) for name, value in changes.items() if name != "gtid_mode"]
@@ -146,14 +149,14 @@ def set_statements(current: Settings, wanted: Mapping[str, str], scope: str = "G
     return [f"SET {scope} {name} = {literal(name, value)}" for name, value in steps]
 
 
-def missing_options(variables: Settings, wanted: Mapping[str, str]) -> str:
+def missing_options(variables: Variables, wanted: Mapping[str, str]) -> str:
     """Return the wanted settings that the server lacks, as a phrase of lines for my.cnf; '' if it has them all."""
     return " and ".join(f"{name} = {value}" for name, value in _changes(variables, wanted).items())
 
 
-def _changes(variables: Settings, wanted: Mapping[str, str]) -> Settings:
+def _changes(variables: Variables, wanted: Mapping[str, str]) -> Settings:
     """Return the wanted settings that the server has, with another value."""
-    named = {variable_name(variables, name): value for name, value in wanted.items()}
+    named = {variables.own_name(name): value for name, value in wanted.items()}
     return {name: value for name, value in named.items() if variables.get(name, value) != value}
 
 
@@ -165,7 +168,7 @@ def literal(name: str, value: str) -> str:
 
 def _can_replicate(session: DbaSession) -> bool:
     """Return False for MySQL 5.7 that was started without a server_id, as it is by default. SET GLOBAL is too late."""
-    if session.is_mariadb or session.version >= (8,):
+    if session.dialect.is_mariadb or session.dialect.version >= (8,):
         return True
     try:
         session.value("SHOW RELAYLOG EVENTS LIMIT 0")
@@ -174,10 +177,12 @@ def _can_replicate(session: DbaSession) -> bool:
     return True
 
 
-def _fixed_problems(session: DbaSession, variables: Settings, source: SourceVariables | None, at: int) -> Iterator[str]:
+def _fixed_problems(
+    session: DbaSession, variables: Variables, source: SourceVariables | None, at: int
+) -> Iterator[str]:
     if not _can_replicate(session):
         yield "was started without a server_id, or could not set up replication. Restart it with --server-id=1"
-    skip_errors = variable_name(variables, "replica_skip_errors")
+    skip_errors = variables.own_name("replica_skip_errors")
     if variables.get(skip_errors, "OFF") not in ("OFF", ""):
         yield f"has {skip_errors}={variables[skip_errors]}, which hides lost changes. Restart it without that option"
     if variables.get("secure_timestamp") == "YES":

@@ -1,0 +1,63 @@
+"""Lists and drops a server's databases. Functions raise ServerError."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.executor import Executor
+from kingbus_node.dbserver.managed.status import JOURNAL_SCHEMA
+from kingbus_node.dbserver.queries import Queries
+
+SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA)
+SYSTEM_SCHEMAS_SQL: Final = ", ".join(map(quote, SYSTEM_SCHEMAS))
+_DROP_TIMEOUT: Final = 3600.0
+
+
+def list_databases(server: Queries) -> list[str]:
+    """Return the databases other than the server's own. A directory such as lost+found is none."""
+    names = (str(name) for (name,) in server.query("SHOW DATABASES"))
+    return [name for name in names if name not in SYSTEM_SCHEMAS and not name.startswith("#mysql50#")]
+
+
+def has_table(server: Queries, table: str) -> bool:
+    """Return whether a table exists. Its name is ``schema.table``, without quotes."""
+    schema, name = map(quote, table.split("."))
+    where = f"TABLE_SCHEMA = {schema} AND TABLE_NAME = {name}"
+    return bool(server.value(f"SELECT 1 FROM information_schema.TABLES WHERE {where}"))
+
+
+def is_empty(server: Queries) -> bool:
+    """Return whether `list_databases` have no table, view, routine or event."""
+    names = ", ".join(map(quote, list_databases(server)))
+    return not names or not any(
+        server.value(f"SELECT 1 FROM information_schema.{kind}S WHERE {kind}_SCHEMA IN ({names}) LIMIT 1")
+        for kind in ("TABLE", "ROUTINE", "EVENT")
+    )
+
+
+def drop_databases(server: Executor) -> None:
+    """Drop all of `list_databases`, after rolling back the prepared XA transactions that would block that."""
+    server.run(
+        *(f"XA ROLLBACK {xid}" for xid in prepared_xa(server)),
+        "SET SESSION foreign_key_checks = 0",
+        *(f"DROP DATABASE {quote_name(name)}" for name in list_databases(server)),
+        timeout=_DROP_TIMEOUT,
+    )
+
+
+def prepared_xa(server: Queries) -> list[str]:
+    """Return the ids of the prepared XA transactions, as XA COMMIT takes them."""
+    if server.dialect.is_mariadb:
+        return [str(row["data"]) for row in server.table("XA RECOVER FORMAT = 'SQL'")]
+    return [_xid(row) for row in server.table("XA RECOVER CONVERT XID")]
+
+
+def _xid(row: Mapping[str, str | None]) -> str:
+    data, length = bytes.fromhex(str(row["data"]).removeprefix("0x")), int(row["gtrid_length"] or 0)
+    parts = (
+        quote(part.decode()) if part.isascii() and part.decode().isprintable() else f"X'{part.hex()}'"
+        for part in (data[:length], data[length:])
+    )
+    return f"{','.join(parts)},{row['formatID']}"

@@ -1,0 +1,35 @@
+"""Puts the accounts that a dump has brought into effect."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kingbus_node.dbserver.dialect import quote
+
+if TYPE_CHECKING:
+    from kingbus_node.dbserver.dba.session import DbaSession
+
+FLUSH_PRIVILEGES: Final = "FLUSH LOCAL PRIVILEGES"
+
+
+def activate_accounts(session: DbaSession) -> None:
+    """Put the accounts in the grant tables into effect. The session keeps its privileges until the next
+    `FLUSH_PRIVILEGES`, even if its account is gone. Raises ServerError.
+    """
+    # MySQL looks up a session's dynamic privileges by its account at each use. So they go into the tables just for
+    # the flush, which leaves them only in the server's memory.
+    user, _, host = session.value("SELECT CURRENT_USER()").rpartition("@")
+    own = f"mysql.global_grants WHERE USER = {quote(user)} AND HOST = {quote(host)}"
+    missing: set[str] = set()
+    if session.dialect.has_dynamic_privileges:
+        dynamic = {name for name in session.grants.global_privileges if "_" in name}
+        missing = dynamic - {name for (name,) in session.query(f"SELECT PRIV FROM {own}")}
+    if not missing:
+        session.run(FLUSH_PRIVILEGES)
+        return
+    rows = ", ".join(f"({quote(user)}, {quote(host)}, {quote(name)}, 'N')" for name in missing)
+    session.run(
+        f"INSERT INTO mysql.global_grants VALUES {rows}",
+        FLUSH_PRIVILEGES,
+        f"DELETE FROM {own} AND PRIV IN ({', '.join(map(quote, missing))})",
+    )
