@@ -1,7 +1,17 @@
 """The interface that the executed GTID sets of both flavours share.
 
 `GtidSet` and `MariadbState` both have `flavor`, `copy()`, `apply_delta(bytes)`, `encode()`, `to_json()`,
-`parse(str)`, `str()`, `bool()` and `==`. Code that needs only these takes an `ExecutedSet`.
+`parse(str)`, `str()`, `bool()` and `==`. Code that needs only these takes an `ExecutedSet`. They also share:
+
+`a.covers(b)`         whether `a` has every transaction of `b`
+`a.beyond(b)`         the transactions of `a` that `b` lacks; for MariaDB, the last of each domain and server
+`a.count_beyond(b)`   their number; for MariaDB, an estimate from the sequence numbers
+`a.union(b)`          the transactions of both
+`a.written_by(name)`  the transactions of the server with that server_uuid (MySQL) or server_id (MariaDB)
+`a.writers()`         the names of the servers that wrote them
+
+`b` may be None, for no transactions. GTIDs of the other flavor raise BinlogError. MariaDB's `covers` and `beyond` need
+the whole binlog state of the side that is asked. For a server or a mere position, use `dbserver.comparison`.
 """
 
 from __future__ import annotations

@@ -29,6 +29,7 @@ import numpy.typing as npt
 
 from kingbus_node.binlog.constants import Buffer, Flavor
 from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.gtid_base import Gtids
 from kingbus_node.binlog.intervals import Intervals
 
 Source: TypeAlias = tuple[bytes, str]
@@ -87,7 +88,7 @@ def encode_gtids(gtids: list[tuple[bytes, int, str]]) -> bytes:
     return out.encode()
 
 
-class GtidSet:
+class GtidSet(Gtids):
     """A mutable set of MySQL GTIDs, compared by content. A source is a 16-byte UUID and a tag ("" for none)."""
 
     __slots__ = ("_owned", "_sources")
@@ -334,6 +335,26 @@ class GtidSet:
         return isinstance(other, GtidSet) and self._sources == other._sources
 
     __hash__ = None  # type: ignore[assignment]  # mutable
+
+    # The operations that `binlog.executed` describes
+
+    def covers(self, other: Gtids | None) -> bool:
+        return self >= GtidSet.expect(other)
+
+    def beyond(self, other: Gtids | None) -> GtidSet:
+        return self - GtidSet.expect(other)
+
+    def count_beyond(self, other: Gtids | None) -> int:
+        return self.beyond(other).count
+
+    def union(self, other: Gtids | None) -> GtidSet:
+        return self | GtidSet.expect(other)
+
+    def written_by(self, server: str) -> GtidSet:
+        return self.only(parse_uuid(server))
+
+    def writers(self) -> set[str]:
+        return {format_uuid(uuid) for uuid, _ in self._sources}
 
     # Queries
 

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.constants import Buffer, Flavor
 from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.gtid_base import Gtids
 
 _GTID = re.compile(r"\+?([0-9]{1,20})-([0-9]{1,20})-([0-9]{1,40})\Z")
 _U32 = Struct("<I")
@@ -53,7 +54,7 @@ class MariadbGtid(NamedTuple):
 _EMPTY_PADDING = 2
 
 
-class MariadbState:
+class MariadbState(Gtids):
     """MariaDB's executed GTIDs, as in @@gtid_binlog_state: the last sequence number of each server in each domain.
 
     `str` gives only the position (each domain's newest GTID). `to_json`, `encode` and equality use the whole state.
@@ -88,6 +89,11 @@ class MariadbState:
             at += len(item) + 1
         return out
 
+    @classmethod
+    def by_sequence(cls, gtids: Iterable[MariadbGtid]) -> MariadbState:
+        """Return the state in which each domain's newest GTID is the one with the highest sequence number."""
+        return cls(sorted(gtids, key=lambda gtid: gtid.sequence))
+
     def update(self, domain: int, server: int, sequence: int) -> None:
         """Record an executed transaction as the newest of its domain."""
         servers = self._domains.setdefault(domain, {})
@@ -120,6 +126,46 @@ class MariadbState:
         """Return whether `gtid` counts as executed: its server has reached that sequence number in its domain."""
         last = self.last_sequence(gtid.domain, gtid.server)
         return last is not None and gtid.sequence <= last
+
+    def reaches(self, gtid: MariadbGtid) -> bool:
+        """Return whether the domain of `gtid` has come to its sequence number, whichever server wrote that.
+
+        Unlike `has`, this works on a mere position, but assumes that a domain's numbers increase across servers.
+        """
+        newest = self.newest(gtid.domain)
+        return newest is not None and newest.sequence >= gtid.sequence
+
+    # The operations that `binlog.executed` describes
+
+    def covers(self, other: Gtids | None) -> bool:
+        return all(map(self.has, MariadbState.expect(other)))
+
+    def beyond(self, other: Gtids | None) -> MariadbState:
+        known = MariadbState.expect(other)
+        return MariadbState(gtid for gtid in self if not known.has(gtid))
+
+    def count_beyond(self, other: Gtids | None) -> int:
+        starts = {domain: gtid.sequence for domain, gtid in MariadbState.expect(other).position().items()}
+        return sum(max(0, last.sequence - starts.get(domain, 0)) for domain, last in self.position().items())
+
+    def union(self, other: Gtids | None) -> MariadbState:
+        """A GTID of `other` becomes the newest of its domain only if it has the higher sequence number."""
+        older = MariadbState.expect(other)
+        merged = older.copy()
+        for gtid in self:
+            last = merged.last_sequence(gtid.domain, gtid.server)
+            if last is None or gtid.sequence >= last:
+                merged.update(*gtid)
+        for gtid in older.position().values():
+            if not merged.reaches(gtid):
+                merged.update(*gtid)
+        return merged
+
+    def written_by(self, server: str) -> MariadbState:
+        return MariadbState(gtid for gtid in self if str(gtid.server) == server)
+
+    def writers(self) -> set[str]:
+        return {str(gtid.server) for gtid in self}
 
     def __str__(self) -> str:
         return ",".join(str(gtid) for gtid in self.position().values())

@@ -26,7 +26,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, executed_set
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.store.entry import WHOLE, Flag, Header, Json, Kind, Meta
 from kingbus_node.store.errors import InvalidEntryError
@@ -107,6 +106,13 @@ class LogState:
         if not self.metadata.by_position:
             return self.executed
         return None if self.file is None else FilePosition(self.file.name, self.file.end_pos)
+
+    @property
+    def unlogged(self) -> GtidSet:
+        """The GTIDs that a MySQL source marked as executed without logging them, as when a dump is loaded.
+        No binlog contains them, so it does not matter if another source lists them as purged.
+        """
+        return GtidSet.parse(self.metadata.unlogged)
 
     def copy(self) -> LogState:
         return replace(
@@ -239,7 +245,7 @@ class LogState:
             if flavor is None or executed is None or purged is None:
                 raise InvalidEntryError(f"entry {header.index} gives purged GTIDs before the flavor is known")
             base = _parse_gtids(header, flavor, changes[KEY_PURGED])
-            executed, purged = _union(executed, base), _union(purged, base)
+            executed, purged = executed.union(base), purged.union(base)
         self.flavor, self.executed, self.purged = flavor, executed, purged
         if reset is not None:
             self.oldest_file, self.first_index = self.file_id + 1, header.index
@@ -258,7 +264,7 @@ class LogState:
             )
         purged = _parse_gtids(header, self.flavor, purge.get("purged"))
         for gap in accepted_purged(self.flavor, self.metadata).values():
-            purged = _union(purged, gap)
+            purged = purged.union(gap)
         if file_id > self.oldest_file:  # a purge that a later one has overtaken changes nothing
             self.oldest_file, self.first_index, self.purged = file_id, first, purged
 
@@ -334,22 +340,3 @@ def _parse_gtids(header: Header, flavor: Flavor, value: Json) -> ExecutedSet:
         return executed_from_json(flavor, str(value))
     except ValueError as error:
         raise InvalidEntryError(f"entry {header.index} has an invalid {flavor} GTID set: {error}") from error
-
-
-def _union(gtids: ExecutedSet, base: ExecutedSet) -> ExecutedSet:
-    """Return the union of two GTID sets of either flavor. For MariaDB, `base` never lowers a server's sequence number,
-    and a GTID of `base` becomes the newest of its domain only if it has the highest sequence number.
-    """
-    if isinstance(gtids, GtidSet) and isinstance(base, GtidSet):
-        return gtids | base
-    older = base if isinstance(base, MariadbState) else MariadbState()
-    merged = older.copy()
-    for gtid in gtids if isinstance(gtids, MariadbState) else ():
-        last = merged.last_sequence(gtid.domain, gtid.server)
-        if last is None or gtid.sequence >= last:
-            merged.update(*gtid)
-    for gtid in older.position().values():
-        newest = merged.newest(gtid.domain)
-        if newest is None or newest.sequence < gtid.sequence:
-            merged.update(*gtid)
-    return merged

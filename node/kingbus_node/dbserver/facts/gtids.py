@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.dbserver.queries import Queries
 
 # Each GTID is followed by '#' and a thread id. The server writes no separator between that id and the next UUID, so
 # the id ends where exactly eight hex digits and a dash remain.
 _THREAD_ID: Final = re.compile(r"#\d+?(?=[:,\s]|$|([0-9a-f]{8}-))")
+
+GtidsT = TypeVar("GtidsT", GtidSet, MariadbState, ExecutedSet)
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +23,35 @@ class ServerGtids:
     executed: ExecutedSet  # MySQL's gtid_executed, or MariaDB's gtid_binlog_state
     committing: GtidSet = field(default_factory=GtidSet)  # MySQL's gtid_owned: about to be committed or applied
     applied: MariadbState = field(default_factory=MariadbState)  # MariaDB's gtid_slave_pos
+    purged: ExecutedSet | None = None  # no longer in its binlogs, if read; MariaDB: the position before its oldest file
+    first: MariadbGtid | None = None  # the first GTID in MariaDB's binlogs, if it is at the start of the oldest file
+
+    def lacks(self, gtids: GtidsT) -> GtidsT:
+        """Return those of `gtids` that the server has not committed.
+
+        A MariaDB server may have applied a transaction without logging it, or have it from a backup.
+        """
+        unlogged = gtids.beyond(self.executed)
+        if isinstance(unlogged, GtidSet):
+            return unlogged
+        return MariadbState(gtid for gtid in unlogged if not self.applied.reaches(gtid))
+
+    def data_position(self, *, is_replica: bool) -> ExecutedSet:
+        """Return the GTIDs that describe the server's data; on MariaDB, the last of each domain."""
+        if isinstance(self.executed, GtidSet):
+            return self.executed
+        # A replica's binlog lacks what it applied without log_slave_updates, and domains idle since it was loaded.
+        # On a source, gtid_slave_pos is left over from earlier times, and may be from before a RESET MASTER.
+        position = self.executed.position()
+        for gtid in self.applied:
+            if gtid.domain not in position or (is_replica and not self.executed.reaches(gtid)):
+                position[gtid.domain] = gtid
+        return MariadbState(position.values())
+
+    def highest(self) -> MariadbState:
+        """Return the GTID with the highest sequence number in each domain of a MariaDB server, logged or applied."""
+        gtids = [*MariadbState.expect(self.executed), *self.applied]
+        return MariadbState(MariadbState.by_sequence(reversed(gtids)).position().values())
 
 
 def read_gtids(server: Queries) -> ServerGtids:
