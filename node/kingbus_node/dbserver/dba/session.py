@@ -151,7 +151,7 @@ class DbaSession(Executor):
         """`lock` the server, except in a dry run, which must not keep it from being promoted."""
         self.perform(self.lock, lambda: None)
 
-    def variables(self) -> Any:  # Variables, once restore's plan takes a Mapping
+    def variables(self) -> Any:  # noqa: ANN401  # Variables, once restore's plan takes one
         """Return the global variables; in a dry run, as if the `assume`d changes had been made."""
         return read_variables(self).updated(self._assumed)
 
