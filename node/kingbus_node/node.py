@@ -31,6 +31,7 @@ from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.serve_backend import ServeBackend
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.filtered_recorder import FilteredRecorder
 from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS, ClusterOptions, PeerTlsError
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
@@ -47,7 +48,6 @@ from kingbus_node.retention.controller import RetentionController, policy_of
 from kingbus_node.retention.disks import ClusterDisks
 from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
-from kingbus_node.serve.filtered_recorder import FilteredRecorder
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor

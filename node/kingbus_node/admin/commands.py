@@ -16,6 +16,7 @@ from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar, cast
 from kingbus_node.admin.views import Serving
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.filtered_replicas import without_filtered
 from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, leadership_errors
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
@@ -29,7 +30,6 @@ from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
 from kingbus_node.ingest.switch import COMMIT_TIMEOUT, SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.retention.controller import RetentionController
-from kingbus_node.serve.filtered_replicas import without_filtered
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source import settings
 from kingbus_node.source.status import SourceState

@@ -11,9 +11,9 @@ from typing import Final
 import numpy as np
 
 from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION
-from kingbus_node.serve.dump.stored_events import strip_framing
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, PurgedError, UnknownFileError
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.stored_events import strip_framing
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 _CHUNK: Final = 1 << 20

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus_node.serve.filtered_replicas import bounded
+from kingbus_node.cluster.filtered_replicas import bounded
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.sql.view import DUMP_STATE, ConnectedReplica, Process, dump_command

@@ -16,11 +16,11 @@ from kingbus_node.binlog.filtering.transactions import Rewriter, Role
 from kingbus_node.binlog.filtering.withheld import Withheld
 from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.binlog.statements import is_begin_or_commit
-from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.plain_rows import ROLE_OF_TYPE
-from kingbus_node.serve.dump.stored_events import events_from
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.stored_events import events_from
 
 _MAX_SEARCH: Final = 1 << 30  # bytes before a position; the search begins at the start of that file
 _BLOCK: Final = 1 << 20
@@ -85,10 +85,10 @@ def _standalone_rows(view: BlockView) -> list[int]:
     # The first row's predecessor is in another block, and the last row may end in one.
     inner = rows[(rows > 0) & (rows < len(view) - 1)]
     before = view.types[inner - 1]
-    is_mariadb = before == EventType.MARIADB_GTID
+    follows_mariadb_gtid = before == EventType.MARIADB_GTID
     skip = ROLE_OF_TYPE[before] != Role.GTID
-    flags = view.data[view.starts[inner[is_mariadb] - 1] + _MARIADB_FLAGS_AT]
-    skip[is_mariadb] = flags & MariadbGtidFlag.STANDALONE == 0
+    flags = view.data[view.starts[inner[follows_mariadb_gtid] - 1] + _MARIADB_FLAGS_AT]
+    skip[follows_mariadb_gtid] = flags & MariadbGtidFlag.STANDALONE == 0
     for trailer in (0, CHECKSUM_LENGTH):
         skip |= is_begin_or_commit(view.block.data, view.starts[inner] + EVENT_AT, view.starts[inner + 1] - trailer)
     found: list[int] = np.setdiff1d(rows, inner[skip]).tolist()

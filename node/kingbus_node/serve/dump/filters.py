@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from kingbus_node.serve.dump.blockview import BlockView, Bools
 from kingbus_node.serve.dump.live_block import LiveBlock
+from kingbus_node.store.blockview import BlockView, Bools
 from kingbus_node.wire.errors import MySQLError
 
 

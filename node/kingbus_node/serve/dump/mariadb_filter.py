@@ -31,7 +31,6 @@ from kingbus_node.binlog.event import GtidList
 from kingbus_node.binlog.groups import MariadbGroups
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.artificial import ArtificialEvents
-from kingbus_node.serve.dump.blockview import BlockView, Bools, Ints
 from kingbus_node.serve.dump.filters import BlockPlan
 from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.old_replicas import MariadbCapability, OldReplica
@@ -42,6 +41,7 @@ from kingbus_node.serve.dump.refusals import (
     retryable_error,
     sequence_gap,
 )
+from kingbus_node.store.blockview import BlockView, Bools, Ints
 from kingbus_node.wire.errors import MySQLError
 
 _UNGROUPED: Final = (

@@ -14,9 +14,9 @@ from typing import Final
 from kingbus_node.binlog.constants import HEADER_LENGTH, Flavor
 from kingbus_node.binlog.stream import Reader
 from kingbus_node.serve.dump.refusals import Coordinates, bogus_event, oversized_event, truncated_event
-from kingbus_node.serve.dump.stored_events import strip_framing
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.stored_events import strip_framing
 from kingbus_node.wire.errors import MySQLError
 
 _MAX_EVENT_SIZE: Final = 1 << 30

@@ -20,10 +20,10 @@ import numpy as np
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.dump.artificial import ArtificialEvents
-from kingbus_node.serve.dump.blockview import BlockView, Bools
 from kingbus_node.serve.dump.filters import BlockPlan
 from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.refusals import anonymous_transaction
+from kingbus_node.store.blockview import BlockView, Bools
 
 
 class MysqlFilter:

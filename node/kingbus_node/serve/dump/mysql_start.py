@@ -40,7 +40,6 @@ from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
-from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.mysql_filter import MysqlFilter
 from kingbus_node.serve.dump.refusals import (
     discarded_transactions,
@@ -53,6 +52,7 @@ from kingbus_node.serve.dump.refusals import (
     same_identity_as_source,
 )
 from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState

@@ -27,7 +27,7 @@ import numpy as np
 
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, EventFlag, EventType, MariadbGtidFlag
-from kingbus_node.serve.dump.blockview import BlockView, Bools
+from kingbus_node.store.blockview import BlockView, Bools
 
 
 class MariadbCapability(IntEnum):

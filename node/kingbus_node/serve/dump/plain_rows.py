@@ -21,7 +21,7 @@ from kingbus_node.binlog.rows import STATEMENT_END
 from kingbus_node.binlog.scan import EVENT_AT, gather
 from kingbus_node.binlog.statements import is_begin_or_commit
 from kingbus_node.binlog.table_map import DEFINITION_AT
-from kingbus_node.serve.dump.blockview import BlockView, Bools, Ints
+from kingbus_node.store.blockview import BlockView, Bools, Ints
 
 ROLE_OF_TYPE: Final = np.array(ROLES, np.uint8)
 _PLAIN: Final = np.isin(ROLE_OF_TYPE, (Role.GTID, Role.FILE, Role.MAP, Role.ROWS))

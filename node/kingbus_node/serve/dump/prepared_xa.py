@@ -13,9 +13,9 @@ from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import Event, head_of, payload_events, prepared_xa_id, size_of
 from kingbus_node.binlog.filtering.transactions import ROLES, Plan, Rewriter, Role, control_statement
-from kingbus_node.serve.dump.stored_events import begins_transactions, events_from, transaction_at
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.stored_events import begins_transactions, events_from, transaction_at
 
 _MAX_REMEMBERED: Final = 10_000  # open transactions; older ones are looked up again
 _MAX_SEARCH: Final = 1 << 30  # bytes of the log that are searched for an XA START

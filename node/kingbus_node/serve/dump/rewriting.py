@@ -22,7 +22,6 @@ from kingbus_node.binlog.filtering.transactions import ROLES, Fill, Plan, Rewrit
 from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.binlog.stream import MAX_BUFFERED, LargeEvent
 from kingbus_node.serve.dump.artificial import ArtificialEvents
-from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.earlier_definitions import EarlierDefinitions
 from kingbus_node.serve.dump.filters import BlockPlan
@@ -31,8 +30,9 @@ from kingbus_node.serve.dump.plain_rows import ROLE_OF_TYPE, plain_rows
 from kingbus_node.serve.dump.prepared_xa import PreparedXa
 from kingbus_node.serve.dump.refusals import unfilterable_transaction
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION
-from kingbus_node.serve.dump.stored_events import enclosing_transaction, transaction_at
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.stored_events import enclosing_transaction, transaction_at
 from kingbus_node.wire.errors import MySQLError, shutting_down
 
 logger = logging.getLogger(__name__)

@@ -12,9 +12,9 @@ from typing import Final
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.event import Rotate
-from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.filters import Filter
 from kingbus_node.serve.dump.refusals import impossible_position, position_before_first, position_past_end, unknown_file
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import NoEventError
 from kingbus_node.store.reader import LogReader

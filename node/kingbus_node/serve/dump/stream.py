@@ -47,7 +47,6 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
-from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.filters import BlockPlan, Filter
 from kingbus_node.serve.dump.live import LiveDump
@@ -80,6 +79,7 @@ from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
 from kingbus_node.serve.sql.logview import CLUSTERS, cluster_chain
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.cursor import Block, Cursor
 from kingbus_node.store.errors import (

@@ -23,12 +23,12 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.passthrough.upstream import Upstream
 from kingbus_node.source.errors import Diverged
 from kingbus_node.source.history import Fingerprint, check_fingerprint, check_identity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.errors import NoEventError, PositionInsideEventError, PositionPastEndError, PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import CurrentFile, LogState

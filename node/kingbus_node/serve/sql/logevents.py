@@ -12,7 +12,7 @@ from typing import Final
 
 import numpy as np
 
-from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, EventFlag, EventType, MariadbGtidFlag
+from kingbus_node.binlog.constants import FIRST_POSITION, EventFlag, EventType, MariadbGtidFlag
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import (
     AnnotateRows,
@@ -38,6 +38,7 @@ from kingbus_node.serve.sql.view import LogEvent
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import NoEventError
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.stored_events import file_checksum as file_checksum
 
 _BLOCK: Final = 256 * 1024
 _MAX_DESCRIBED: Final = 64 * 1024
@@ -63,15 +64,6 @@ def ddl_xid(variables: bytes) -> int | None:
     """Return the XID of a DDL statement from its QUERY event's status `variables`, or None if none is found."""
     xid = status_variables(variables, until=_DDL_XID).get(_DDL_XID)
     return None if xid is None else int.from_bytes(xid, "little")
-
-
-def file_checksum(reader: LogReader, info: FileInfo) -> bool:
-    """Return whether a binlog file's events have checksums, according to its FORMAT_DESCRIPTION."""
-    with closing(reader.cursor(info.start_index)) as cursor:
-        block = cursor.read(65536)
-    if block is None:
-        return False
-    return FormatDescription.parse(BlockView.of(block).event(0)).checksum is ChecksumAlgorithm.CRC32
 
 
 def position_at(reader: LogReader, info: FileInfo, position: int) -> MariadbState:

@@ -8,14 +8,19 @@ from typing import Final
 
 import numpy as np
 
+from kingbus_node.binlog.constants import ChecksumAlgorithm
+from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.binlog.filtering.events import Event, each_event, head_of, size_of
 from kingbus_node.binlog.filtering.transactions import starts_transaction
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, join_ranges
+from kingbus_node.store.blockview import BlockView
+from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.cursor import Block
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.reader import LogReader
 
 _BLOCK: Final = 256 * 1024
+_FIRST_BLOCK: Final = 64 * 1024
 
 
 def strip_framing(block: Block, end: int | None = None) -> bytes:
@@ -25,6 +30,15 @@ def strip_framing(block: Block, end: int | None = None) -> bytes:
     packets = block.packets[:count]
     starts = np.append(0, packets + np.where(block.continuation[:count], PACKET_HEADER, EVENT_AT))
     return join_ranges(block.data, starts, np.append(packets, end))
+
+
+def file_checksum(reader: LogReader, info: FileInfo) -> bool:
+    """Return whether a binlog file's events have checksums, according to its FORMAT_DESCRIPTION."""
+    with closing(reader.cursor(info.start_index)) as cursor:
+        block = cursor.read(_FIRST_BLOCK)
+    if block is None:
+        return False
+    return FormatDescription.parse(BlockView.of(block).event(0)).checksum is ChecksumAlgorithm.CRC32
 
 
 def events_from(

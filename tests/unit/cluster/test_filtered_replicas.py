@@ -10,9 +10,15 @@ import pytest
 from unit.serve.test_connections import NEW_DUMP
 
 from kingbus_node.cluster import rpc
+from kingbus_node.cluster.filtered_recorder import FilteredRecorder
+from kingbus_node.cluster.filtered_replicas import (
+    MAX_RECORDED,
+    Filtered,
+    find_filtered,
+    with_filtered,
+    without_filtered,
+)
 from kingbus_node.serve.connections import ConnectionTable
-from kingbus_node.serve.filtered_recorder import FilteredRecorder
-from kingbus_node.serve.filtered_replicas import MAX_RECORDED, Filtered, find_filtered, with_filtered, without_filtered
 from kingbus_node.serve.users import UsersFileCheck
 from kingbus_node.store.metadata import Metadata, Source
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Protocol
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.filtered_replicas import MAX_RECORDED, bounded, unrecorded, with_filtered
 from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.serve.connections import ConnectionTable
-from kingbus_node.serve.filtered_replicas import MAX_RECORDED, bounded, unrecorded, with_filtered
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.readable import ReadableLog
 
@@ -25,18 +24,23 @@ _RETRY_INTERVAL: Final = 1.0
 _STOP_TIMEOUT: Final = 5.0
 
 
+class FilteredDumps(Protocol):
+    """The part of `serve.connections.ConnectionTable` that the recorder needs."""
+
+    def take_filtered(self, *, connected: bool) -> dict[str, str]:
+        """Return the user of each filtered replica that is new since the last call or, if asked, still connected."""
+
+
 class FilteredRecorder:
     """A thread that tells the leader of each filtered replica until that is committed. A leader of an earlier release
     refuses the request, so the replica waits for the next one.
     """
 
-    def __init__(
-        self, log: ReadableLog, cluster: Cluster, metadata: MetadataWriter, connections: ConnectionTable
-    ) -> None:
+    def __init__(self, log: ReadableLog, cluster: Cluster, metadata: MetadataWriter, dumps: FilteredDumps) -> None:
         self._log = log
         self._cluster = cluster
         self._metadata = metadata
-        self._connections = connections
+        self._dumps = dumps
         self._pending: dict[str, str] = {}  # the user of each replica
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="filtered-replicas", daemon=True)
@@ -60,7 +64,7 @@ class FilteredRecorder:
         metadata = self._log.state.metadata
         # One that was forgotten while it is connected returns to the list, unless that would displace another.
         has_room = len(metadata.filtered_replicas) < MAX_RECORDED
-        found = self._connections.take_filtered(connected=has_room)
+        found = self._dumps.take_filtered(connected=has_room)
         self._pending = bounded(unrecorded(metadata, self._pending | found))
         if self._pending and self._send(self._pending):
             self._pending = {}
