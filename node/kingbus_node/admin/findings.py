@@ -56,11 +56,11 @@ def summarize(findings: Sequence[Finding]) -> str:
         return str(first)
     nodes = sorted({node for finding in findings if finding.summary == first.summary for node in finding.nodes})
     others = len(findings) - 1
-    more = f" (and {others} more problem{'s' * (others > 1)})" if others else ""
+    more = f" (and {others} more {'problem' if others == 1 else 'problems'})" if others else ""
     limit = SUMMARY_LENGTH - len(more)
     line = ": ".join(filter(None, (", ".join(nodes), first.summary)))
     if len(line) > limit and nodes:
-        line = f"{len(nodes)} node{'s' * (len(nodes) > 1)}: {first.summary}"
+        line = f"{len(nodes)} {'node' if len(nodes) == 1 else 'nodes'}: {first.summary}"
     return shorten(line, limit) + more
 
 

@@ -119,7 +119,7 @@ def _findings(status: Status) -> Iterator[Finding]:
         advice = "Fix the file; until then the previous users stay in force"
         yield Finding("serve.users_file is invalid", status.users_error, advice, nodes)
     if count := status.storage.damaged:
-        summary = f"cannot repair {count} corrupt segment{'s' * (count > 1)}"
+        summary = f"cannot repair {count} corrupt {'segment' if count == 1 else 'segments'}"
         yield Finding(summary, advice="See the node's log for the reason", nodes=nodes)
     if status.certificate_ends is not None and (left := status.certificate_ends - time.time()) < _EXPIRY_WARNING:
         ends = f"expires in {left / _DAY:.0f} days" if left > _DAY else "expires within a day, or has expired"

@@ -85,7 +85,7 @@ class OldReplica:
             event = view.event(row)
             gtid = event[4] == EventType.MARIADB_GTID
             begins = gtid and not event[_GTID_FLAGS_AT] & MariadbGtidFlag.STANDALONE
-            if begins and len(event) - CHECKSUM_LENGTH * checksum not in (_PLAIN_GTID, _GROUP_COMMIT_GTID):
+            if begins and _size_without_checksum(event, checksum) not in (_PLAIN_GTID, _GROUP_COMMIT_GTID):
                 return int(row)
             view.overwrite(row, begin_event(event, checksum) if begins else dummy_event(event, checksum))
         return None
@@ -93,7 +93,7 @@ class OldReplica:
 
 def dummy_event(event: bytes, checksum: bool) -> bytes:
     """Return a no-op event of the same size: a comment or, if that does not fit, a user variable."""
-    size = len(event) - CHECKSUM_LENGTH * checksum
+    size = _size_without_checksum(event, checksum)
     if size <= _MIN_QUERY:
         name = _USER_VARIABLE[: size - _MIN_USER_VARIABLE + 1]
         body = struct.pack("<I", len(name)) + name + b"\1"
@@ -107,10 +107,14 @@ def dummy_event(event: bytes, checksum: bool) -> bytes:
 def begin_event(event: bytes, checksum: bool) -> bytes:
     """Return a BEGIN event of the same size as a GTID event, which has one of two sizes."""
     # A GTID event with a commit id is longer; an empty time zone pads the difference.
-    longer = len(event) - CHECKSUM_LENGTH * checksum == _GROUP_COMMIT_GTID
+    longer = _size_without_checksum(event, checksum) == _GROUP_COMMIT_GTID
     variables = bytes((_TIME_ZONE, 0)) if longer else b""
     body = bytes(_QUERY_FIXED - 2) + struct.pack("<H", len(variables)) + variables + b"\0BEGIN"
     return _substitute(event, EventType.QUERY, body, checksum)
+
+
+def _size_without_checksum(event: bytes, checksum: bool) -> int:
+    return len(event) - CHECKSUM_LENGTH if checksum else len(event)
 
 
 def _substitute(event: bytes, kind: EventType, body: bytes, checksum: bool) -> bytes:

@@ -48,7 +48,8 @@ def plain_rows(view: BlockView, first: int, stop: int, rewriter: Rewriter, check
     if len(view.starts) != len(view.packets):  # an event has several packets
         return None
     bounds = np.append(view.starts, len(view.data))
-    starts, ends = bounds[first:stop] + EVENT_AT, bounds[first + 1 : stop + 1] - CHECKSUM_LENGTH * checksum
+    trailer = CHECKSUM_LENGTH if checksum else 0
+    starts, ends = bounds[first:stop] + EVENT_AT, bounds[first + 1 : stop + 1] - trailer
     if not options.may_grow and not gather(view.block.data, starts, _END_POSITION)["end"].all():  # it has to be set
         return None
     queries = np.flatnonzero(types == EventType.QUERY)
