@@ -181,6 +181,15 @@ class Dialect:
         """Whether IDENTIFIED BY PASSWORD sets the password of its default authentication plugin."""
         return self.is_mariadb
 
+    @property
+    def has_roles(self) -> bool:
+        return self.is_mariadb or self._mysql_since(8)
+
+    @property
+    def has_one_active_role(self) -> bool:
+        """Whether SET ROLE takes one role at a time, and SHOW GRANTS lists a role's privileges under its own name."""
+        return self.is_mariadb
+
     # Variables
 
     @property
@@ -219,6 +228,11 @@ class Dialect:
             "rpl_semi_sync_source_wait_for_replica_count": "1",
             "rpl_semi_sync_source_enabled": "1",
         }
+
+    @property
+    def logged_gtids_variable(self) -> str:
+        """The variable with the GTID set, or on MariaDB the GTID position, at the end of its binlog."""
+        return "gtid_binlog_pos" if self.is_mariadb else "gtid_executed"
 
     # Privileges, as SHOW GRANTS names them
 
@@ -263,6 +277,14 @@ class Dialect:
             *("CONNECTION_ADMIN", "SYSTEM_VARIABLES_ADMIN", "PERSIST_RO_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN"),
             *("SYSTEM_USER", self.definer_privilege),
         )
+
+    @property
+    def binlog_reading_privileges(self) -> frozenset[str]:
+        """The global privileges that read binlogs or relay logs, or that let a session act as another account."""
+        both = frozenset(("ALL PRIVILEGES", "SUPER", "REPLICATION SLAVE", "REPLICATION REPLICA", "FILE"))
+        if self.is_mariadb:
+            return both | {"BINLOG MONITOR", "REPLICATION CLIENT", "SLAVE MONITOR", "REPLICA MONITOR", "SET USER"}
+        return both | {"ROLE_ADMIN", "SET_USER_ID", "SET_ANY_DEFINER"}
 
     # Statements. A `channel` of None names none, which means all channels on MySQL, and the default one on MariaDB.
 
