@@ -369,9 +369,10 @@ class ServerConnection(Queries):
     `tls`, `compression`: the protocol version and the algorithm in use, or None.
     """
 
-    def __init__(self, client: _Client, endpoint: Address) -> None:
+    def __init__(self, client: _Client, endpoint: Address, user: str) -> None:
         self._client = client
         self.endpoint = endpoint
+        self.user = user
         self.server_version = client.server_version
         self.dialect = Dialect.of(client.server_version)
         self.timeout = QUERY_TIMEOUT
@@ -422,7 +423,7 @@ class ServerConnection(Queries):
                 if isinstance(error, Exception) and not isinstance(error, ServerError):
                     raise Disconnected(f"{endpoint} does not speak the MySQL protocol: {error}") from error
                 raise
-            return cls(client, endpoint)
+            return cls(client, endpoint, user)
 
         with contextlib.suppress(NotCachedError):
             return log_in(settings)
@@ -512,8 +513,14 @@ class ServerConnection(Queries):
         """Hand the socket to the caller, which speaks the protocol itself from here on."""
         return DumpSocket(self._client.detach(), wakeup, self._client.stream)
 
-    def start_dump(self, command: bytes, wakeup: Wakeup) -> DumpSocket:
-        """Send the command that starts a dump. The returned object owns the socket, and this connection is closed."""
+    def start_dump(self, command: bytes, wakeup: Wakeup, connect_state: str | None = None) -> DumpSocket:
+        """Send the command that starts a dump. The returned object owns the socket, and this connection is closed.
+        `connect_state`: where a MariaDB dump by GTID starts, like a replica's gtid_slave_pos.
+        """
+        if connect_state is not None:
+            self.query(f"SET @slave_connect_state='{connect_state}'")
+            self.query("SET @slave_gtid_strict_mode=0")
+            self.query("SET @slave_gtid_ignore_duplicates=0")
         link = self.detach(wakeup)
         try:
             link.send(len(command).to_bytes(3, "little") + b"\0" + command)

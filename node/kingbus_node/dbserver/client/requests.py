@@ -12,6 +12,8 @@ from kingbus_node.wire.commands import Command
 
 SEMI_SYNC_MAGIC = 0xEF
 """First byte of a semi-sync prefix in an event's packet, and of an acknowledgement."""
+MARIADB_CAPABILITY = 4
+"""MARIA_SLAVE_CAPABILITY_GTID: send events unchanged, including checkpoints, GTIDs and GTID lists."""
 
 
 def binlog_dump(file: str, position: int, flags: int, server_id: int) -> bytes:

@@ -1,0 +1,50 @@
+"""A server's binlog files: where they end, and which transactions they begin with.
+
+While two commits wait for a semi-sync acknowledgement, MariaDB blocks SHOW BINARY LOGS, SHOW BINLOG EVENTS and
+SHOW MASTER STATUS, even past max_statement_time. A short dump still works then.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import Refused
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.queries import Queries
+
+
+@dataclass(frozen=True, slots=True)
+class ListedEvent:
+    """A row of SHOW BINLOG EVENTS."""
+
+    type: str
+    info: str
+
+
+def read_binlog_end(server: Queries) -> FilePosition:
+    """Return the position at which the binlog ends. Raises Refused without a binlog, or without REPLICATION CLIENT."""
+    status = read_binlog_status(server)
+    if status is None:
+        raise Refused("the source has binary logging disabled")
+    return status.end
+
+
+def read_binlog_files(server: Queries) -> list[FilePosition]:
+    """Return the name and size of each file, oldest first. The account needs REPLICATION CLIENT."""
+    return [FilePosition(name or "", int(size or 0)) for name, size, *_ in server.query("SHOW BINARY LOGS")]
+
+
+def read_listed_events(server: Queries, file: str, limit: int, offset: int | None = None) -> list[ListedEvent]:
+    """Return the first events of a file, or those from `offset`."""
+    start = "" if offset is None else f" FROM {offset}"
+    rows = server.query(f"SHOW BINLOG EVENTS IN {quote(file)}{start} LIMIT {limit}")
+    return [ListedEvent(row[2] or "", row[-1] or "") for row in rows]
+
+
+def read_gtid_position(server: Queries, file: str, offset: int) -> MariadbState | None:
+    """Return MariaDB's GTID position at a binlog position; None if the file or the event boundary does not exist."""
+    answer = server.query(f"SELECT binlog_gtid_pos({quote(file)},{offset})")[0][0]
+    return None if answer is None else MariadbState.parse(answer)

@@ -1,0 +1,75 @@
+"""Tells the semi-sync dumps of Kingbus from those of a source's other replicas.
+
+The source counts its semi-sync dumps, but does not tell this account whose they are. A dump of Kingbus can outlast its
+reader by hours, and to take it for another replica would make commits hang. So each one holds a named lock, which needs
+no privilege and ends with the session. The dumps of earlier releases hold none: while one of those may be left, no dump
+of the same account counts as another replica.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
+from kingbus_node.dbserver.facts.sessions import read_binlog_readers
+
+logger = logging.getLogger(__name__)
+
+SHARED_LOCKS: Final = "auto"
+"""The group of locks of all clusters that may stop acknowledging. Two of them must not leave it to each other."""
+_LOCKS: Final = 32
+
+
+def mark_dump(connection: ServerConnection, group: str) -> str | None:
+    """Take the first free lock of `group`, and return its name; None if there is none, or no named locks."""
+    names = _lock_names(group)
+    attempts = " ".join(f"WHEN GET_LOCK({quote(name)}, 0) THEN {number}" for number, name in enumerate(names))
+    try:
+        taken = connection.value(f"SELECT CASE {attempts} END")
+    except QueryError as error:  # Galera may refuse them
+        logger.debug("source %s: cannot take a named lock: %s", connection.endpoint, error)
+        return None
+    return names[int(taken)] if taken else None
+
+
+def withdraw_semi_sync(connection: ServerConnection, lock: str | None) -> None:
+    """Take back a connection's request for semi-sync before its dump starts, and release the lock from `mark_dump`."""
+    connection.query("SET @rpl_semi_sync_replica = 0, @rpl_semi_sync_slave = 0")
+    if lock is not None:
+        connection.query(f"DO RELEASE_LOCK({quote(lock)})")
+
+
+def enough_other_replicas(connection: ServerConnection, cluster_uuid: str = "", *, all_marked: bool = False) -> int:
+    """Return the number of the source's other semi-sync replicas if they alone satisfy it, and otherwise 0.
+
+    `connection` must use the nodes' account. `all_marked`: each dump of the cluster holds a lock. Raises ServerError.
+    """
+    try:
+        # A dump holds its lock for longer than the source counts it. Look before and after, as one may begin or end.
+        own = _own_dumps(connection, cluster_uuid, all_marked=all_marked)
+        source = read_semi_sync(connection)
+        if not 0 < source.needed <= source.clients - own:
+            return 0
+        others = source.clients - max(own, _own_dumps(connection, cluster_uuid, all_marked=all_marked))
+    except QueryError as error:
+        logger.warning("source %s: cannot count its other semi-sync replicas: %s", connection.endpoint, error)
+        return 0
+    return others if others >= source.needed else 0
+
+
+def _own_dumps(connection: ServerConnection, cluster_uuid: str, *, all_marked: bool) -> int:
+    """Return how many dumps may be those of Kingbus. A lock of `connection` itself has no dump yet."""
+    names = [*_lock_names(SHARED_LOCKS), *(_lock_names(cluster_uuid) if cluster_uuid else ())]
+    held = " + ".join(f"IFNULL(IS_USED_LOCK({quote(name)}) <> CONNECTION_ID(), 0)" for name in names)
+    marked = int(connection.required_value(f"SELECT {held}") or 0)
+    if all_marked:
+        return marked
+    return max(marked, sum(reader.user == connection.user for reader in read_binlog_readers(connection)))
+
+
+def _lock_names(group: str) -> list[str]:
+    return [f"kingbus.dump.{group}.{number}" for number in range(_LOCKS)]
