@@ -1,7 +1,10 @@
 """The SQL that takes a server exactly to a restore target, or fails. It writes no binlog events.
 
-It checks the server (`script_checks`), changes the settings that `dbserver.dba.settings` names, replicates until the
-server is at the target or replication has stopped, and changes the settings back.
+It checks the server (`script_checks`), changes some settings (`script_settings`), replicates until the server is at the
+target or replication has stopped, and changes the settings back.
+
+The script is frozen: it keeps working, byte for byte, and gets no new features. Those go into ``restore --into``. So
+these three modules have their own statements and lists instead of `dbserver`'s, and a test pins their output.
 """
 
 from __future__ import annotations
@@ -16,22 +19,17 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.dbserver.dba.session import variable_name
-from kingbus_node.dbserver.dba.settings import PERMISSIVE, exact_values, literal
 from kingbus_node.dbserver.dialect import quote, version_number
-from kingbus_node.dbserver.facts.channels import TABLE_FILTERS
 from kingbus_node.restore import script_checks
 from kingbus_node.restore.script_checks import Check, is_at, is_beyond, lacks_domain
+from kingbus_node.restore.script_settings import FILTERS, wanted_literals
 from kingbus_node.restore.server import ReplicationAccount, Restore, one_time_account, serve_options
 from kingbus_node.restore.target import RestoreError
 from kingbus_node.serve.users import replication_user
 from kingbus_node.source.metadata import unlogged_gtids
-from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
-_UNCHANGED: Final = ("gtid_mode", "enforce_gtid_consistency", "read_only")
-"""The first two are checked instead. The last would lock out an account without SUPER."""
 _RETRIES: Final = 60  # one a second, before the server gives up connecting
 _WIDTH: Final = 116
 
@@ -215,7 +213,7 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
         **_mysql_dialect(state),
         end=end,
         unlogged=unlogged_gtids(state),
-        filters=_wrap(", ".join(f"REPLICATE_{name.upper()}=()" for name in TABLE_FILTERS)),
+        filters=_wrap(", ".join(f"{name.upper()}=()" for name in FILTERS)),
     )
 
 
@@ -224,17 +222,8 @@ def _case(checks: Iterable[Check]) -> str:
 
 
 def _wanted_settings(state: LogState) -> str:
-    """Return an SQL string with a JSON object: the literal for each global variable, under its new and its old name."""
-    wanted = PERMISSIVE | exact_values(stored_variables(state.metadata))
-    if state.flavor is Flavor.MARIADB:
-        wanted |= {f"replicate_{name.lower()}": "" for name in TABLE_FILTERS}
-    literals = {
-        spelling: literal(name, value)
-        for name, value in wanted.items()
-        for spelling in (name, variable_name({}, name))
-        if name not in _UNCHANGED
-    }
-    return _wrap(quote(json.dumps(literals, separators=(", ", ":"))))
+    """Return an SQL string with a JSON object of the `wanted_literals`."""
+    return _wrap(quote(json.dumps(wanted_literals(state), separators=(", ", ":"))))
 
 
 def _mysql_dialect(state: LogState) -> dict[str, str]:

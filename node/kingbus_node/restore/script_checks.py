@@ -1,4 +1,4 @@
-"""The conditions, in SQL, under which the restore script refuses a server before it changes anything.
+"""The conditions, in SQL, under which the frozen restore script refuses a server before it changes anything.
 
 The server's own wait functions mean "at least", and it applies a log under any settings, so it notices few of them.
 """
@@ -12,7 +12,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.dbserver.dialect import quote
-from kingbus_node.dbserver.init_connect import IS_FENCED_SQL
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.writers import reserved_server_ids
 from kingbus_node.serve.dump.mysql_start import writer_uuids
@@ -27,6 +26,7 @@ VARIABLES_TABLE: Final = {
 MARIADB_THREADS: Final = """(SELECT COUNT(*) FROM information_schema.PROCESSLIST
         WHERE USER = 'system user' AND COMMAND IN ('Connect', 'Slave_IO', 'Slave_SQL'))"""
 """The number of MariaDB's replication threads, without the parallel workers."""
+_MARIADB_IS_FENCED: Final = "LEFT(CAST(@@GLOBAL.init_connect AS BINARY), 6) = 'SIGNAL'"
 _NEWER: Final = "This server has transactions past the end of the restore: use an older backup"
 
 
@@ -69,7 +69,7 @@ def _role_checks(flavor: Flavor) -> Iterator[Check]:
         yield Check(f"{_variable(flavor, 'wsrep_on')} = 'ON'", "'This server is in a Galera cluster: use a new one'")
     remedy = "clear offline_mode" if is_mysql else "remove the SIGNAL from init_connect"
     yield Check(
-        "@@offline_mode = 1" if is_mysql else IS_FENCED_SQL,
+        "@@offline_mode = 1" if is_mysql else _MARIADB_IS_FENCED,
         f"'This server is fenced, like a source or candidate: use a new one. On a copy, {remedy}'",
     )
 

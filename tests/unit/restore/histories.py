@@ -22,6 +22,7 @@ from kingbus_node.archive.uploader import CommitTimes, Uploader
 from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
@@ -32,6 +33,7 @@ from kingbus_node.restore.target import RestoreTarget
 from kingbus_node.source.imports import Checkpoint, unlogged_changes
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
+from kingbus_node.store.metadata import Changes
 from kingbus_node.store.watermark import Watermark
 
 SOURCE_UUID = uuid.UUID("3091a0af-e696-11f1-9062-02fc00000001")
@@ -50,6 +52,7 @@ class Source:
     file_id: int = 0
     position: int = 4
     server_id: int = 1
+    domain: int = 0
     lag: int = 0  # microseconds from a commit until a replica in between has logged it
     commits: list[tuple[str, int]] = field(default_factory=list)
     is_anonymous: bool = False
@@ -103,9 +106,9 @@ class Source:
         self.starts[number - 1 :] = [FilePosition(f"binlog.{self.file_id:06}", self.position)]
         query = struct.pack("<IIBHH", 1, 0, 0, 0, 0) + b"\0"
         if self.flavor is Flavor.MARIADB:
-            begin = self.event(EventType.MARIADB_GTID, struct.pack("<QIB", number, 0, 0) + bytes(6))
+            begin = self.event(EventType.MARIADB_GTID, struct.pack("<QIB", number, self.domain, 0) + bytes(6))
             events = [begin, self.event(EventType.QUERY, query + b"INSERT x")]
-            self.commits.append((f"0-1-{number}", at))
+            self.commits.append((f"{self.domain}-1-{number}", at))
         else:
             kind, *name = (
                 (EventType.ANONYMOUS_GTID, b"", 0) if self.is_anonymous else (EventType.GTID, writer.bytes, number)
@@ -149,7 +152,7 @@ class _FixedTimes(CommitTimes):
 
 
 @contextmanager
-def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings, Source, Path]]:
+def archived(flavor: Flavor, plan: list[str | Changes]) -> Iterator[tuple[ArchiveSettings, Source, Path]]:
     directory = Path(tempfile.mkdtemp())
     (directory / "bucket").mkdir()
     log, source = Log.open(directory / "log"), Source(flavor)
@@ -167,6 +170,8 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
     polled = Checkpoint(GtidSet(), 0)
     for step in plan:
         match step:
+            case dict():
+                write(log, Entry(Kind.STATE, meta=Meta(json=step)))
             case "one":
                 put(source.batch(1))
             case "three":
@@ -224,6 +229,12 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 put(source.batch(1))
                 later = {"gtid_mode": None, "gtids_after_anonymous": source.commits[-1][0]}
                 write(log, Entry(Kind.STATE, meta=Meta(json=later)))
+            case "next domain":
+                source.domain += 1
+            case "delete other domains":  # than that of the last transaction
+                write(log, source.file())
+                start, listed = source.position, MariadbState.parse(source.commits[-1][0])
+                write(log, source.entry([source.event(EventType.GTID_LIST, listed.encode())], WHOLE, start))
             case "lag":
                 source.lag = 10 * MINUTE
             case "own":  # server 2 writes, five minutes after the next commit on server 1
@@ -234,7 +245,7 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
             case "poll":  # 20 seconds after the last transaction
                 polled = Checkpoint(log.state.executed, (source.now - MINUTE) // 1000 + 20_000)
             case "import" | "no import" | "old import":  # a poll's result; the last as earlier releases record it
-                changes = unlogged_changes(log.state, GtidSet.parse(IMPORTED * (step != "no import")), polled)
+                changes = unlogged_changes(log.state, GtidSet.parse("" if step == "no import" else IMPORTED), polled)
                 found = Meta(json={"untold": IMPORTED} if step == "old import" else changes)
                 arrivals.append((write(log, Entry(Kind.STATE, meta=found)), (source.now - MINUTE) // 1000 + 30_000))
             case "quiet":
@@ -265,6 +276,8 @@ def restored_gtids(settings: ArchiveSettings, directory: Path, target: RestoreTa
 
 
 def gtids_up_to(source: Source, count: int) -> str:
+    if not count:
+        return ""
     if source.flavor is Flavor.MARIADB:
-        return f"0-1-{count}" if count else ""
-    return f"{SOURCE_UUID}:1-{count}" if count > 1 else f"{SOURCE_UUID}:1" * count
+        return f"0-1-{count}"
+    return f"{SOURCE_UUID}:1-{count}" if count > 1 else f"{SOURCE_UUID}:1"
