@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
@@ -22,7 +22,7 @@ from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.executor import Executor, RealExecutor, RecordingExecutor
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.identity import read_identity
-from kingbus_node.dbserver.facts.variables import read_variables
+from kingbus_node.dbserver.facts.variables import Variables, read_variables
 from kingbus_node.dbserver.managed.status import PROVISION_LOCK
 from kingbus_node.util.addresses import Address
 
@@ -36,6 +36,11 @@ _PING_INTERVAL: Final = 2.0
 _POLL_INTERVAL: Final = 0.1
 
 _T = TypeVar("_T")
+
+if TYPE_CHECKING:
+
+    class _DictVariables(Variables, dict[str, str]):
+        """Deprecated: `Variables`, for the callers that still annotate them as a dict."""
 
 
 @contextlib.contextmanager
@@ -151,9 +156,9 @@ class DbaSession(Executor):
         """`lock` the server, except in a dry run, which must not keep it from being promoted."""
         self.perform(self.lock, lambda: None)
 
-    def variables(self) -> Any:  # noqa: ANN401  # Variables, once restore's plan takes one
+    def variables(self) -> _DictVariables:
         """Return the global variables; in a dry run, as if the `assume`d changes had been made."""
-        return read_variables(self).updated(self._assumed)
+        return read_variables(self).updated(self._assumed)  # type: ignore[return-value]
 
     def assume(self, values: Mapping[str, str]) -> None:
         """Tell a dry run what global variables the shown statements have set, so that later ones build on that."""
