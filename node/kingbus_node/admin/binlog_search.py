@@ -33,15 +33,15 @@ from kingbus_node.binlog.event import gtid_text
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.serve.dump.blockview import BlockView
-from kingbus_node.serve.sql.logevents import file_checksum
 from kingbus_node.source.imports import Import, imports_in
 from kingbus_node.source.names import split
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import accepted_purged
+from kingbus_node.store.stored_events import file_checksum
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
@@ -188,10 +188,13 @@ def _gtids_between(before: ExecutedSet | None, after: ExecutedSet | None, gap: E
     """Return the GTIDs logged between two states, or None if they are unknown. `gap`: those that `after` counts only
     because a new source had purged them.
     """
-    if isinstance(before, GtidSet) and isinstance(after, GtidSet):
-        return str(after - before - gap if isinstance(gap, GtidSet) else after - before)
-    if not isinstance(before, MariadbState) or not isinstance(after, MariadbState) or gap is not None:
+    if before is None or after is None:
+        return None
+    if isinstance(after, GtidSet):
+        return str(after.beyond(before).beyond(gap))
+    if gap is not None:
         return None  # MariaDB's state keeps only each server's last GTID, which a gap has overwritten
+    before = MariadbState.expect(before)
     out: list[str] = []
     for domain, server, last in after:
         if before.last_sequence(domain, server) != last:

@@ -108,10 +108,11 @@ def _executed_before(
     header: ExecutedSet | None, first: ExecutedSet | None, last: ExecutedSet | None
 ) -> ExecutedSet | None:
     """Return `first` plus the GTIDs of `last` that are in a file's `header`, or None if that cannot be told."""
-    if isinstance(header, GtidSet) and isinstance(first, GtidSet) and isinstance(last, GtidSet):
-        return first | (last & header)
-    if not (isinstance(header, MariadbState) and isinstance(first, MariadbState) and isinstance(last, MariadbState)):
+    if header is None or first is None or last is None:
         return None
+    if isinstance(header, GtidSet):
+        return first.union(header.common(last))
+    first, last = MariadbState.expect(first), MariadbState.expect(last)
     executed = first.copy()
     for gtid in header:
         known = first.last_sequence(gtid.domain, gtid.server)

@@ -14,11 +14,10 @@ from kingbus_node.archive.format import ObjectError
 from kingbus_node.archive.positions import file_position, has_anchor, has_position
 from kingbus_node.archive.ranges import restorable_ranges
 from kingbus_node.archive.verify import Range
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.store.state import LogState
 
 _NO_BINLOGS: Final = "the binlogs that follow it are missing, or in cold storage"
@@ -121,15 +120,17 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
         return ListedBackup(backup.id, backup, state, problem)
 
     least, most = backup.at_least, backup.at_most
+    candidates = [item for item in ranges if item.until.state.flavor is backup.flavor]
     if is_own := backup.archive in archives:
-        candidates = [item for item in ranges if item.since.state.metadata.reset_file == backup.history]
-    else:  # MySQL's GTIDs are unique in the world, MariaDB's are not
-        candidates = list(ranges) if isinstance(least, GtidSet) and least and not backup.position else []
+        candidates = [item for item in candidates if item.since.state.metadata.reset_file == backup.history]
+    elif backup.flavor is not Flavor.MYSQL or not least or backup.position:
+        candidates = []  # only MySQL's GTIDs are unique in the world
     if is_own and backup.anchor is not None:
         return _roll_from(backup.anchor.position, backup, candidates, ranges)
     for item in reversed(candidates):
         start = item.since.state
-        if _has_reached(least, start) and _has_imports(least, start) and _includes(item.until.state, most):
+        has_start = compare(least, start).has_reached(may_have_deleted_domains=True)
+        if has_start and _has_imports(least, start) and _includes(item.until.state, most):
             if item.until.state.metadata.may_lack_anonymous(least):
                 problem = "it has only GTIDs, so it restores no later than to when the source turned them off"
                 return ListedBackup(backup.id, backup, BackupState.NO_BINLOGS, problem, item)
@@ -139,8 +140,9 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
     end = candidates[-1].until.state if candidates else None
     if end is None or _includes(end, most):
         return unusable(BackupState.NO_BINLOGS, _NO_BINLOGS)
-    beyond = gtids_beyond(end, most)
-    if has_diverged(most, end):
+    comparison = compare(most, end)
+    beyond = comparison.errant()
+    if comparison.has_diverged():
         return unusable(BackupState.DIVERGED, f"it has {beyond}, which the archive went on without")
     if candidates[-1] is not ranges[-1]:
         return unusable(BackupState.NO_BINLOGS, f"the log was reset before it had {beyond}")
@@ -165,43 +167,17 @@ def _roll_from(
 
 def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
     """Return those of a server's GTIDs that the log lacks at `state`."""
-    known = state.executed
-    if isinstance(gtids, GtidSet):
-        return gtids - known - unlogged_gtids(state) if isinstance(known, GtidSet) else gtids
-    return MariadbState(gtid for gtid in gtids if not (isinstance(known, MariadbState) and known.has(gtid)))
+    return compare(gtids, state).errant()
 
 
 def has_diverged(gtids: ExecutedSet, state: LogState) -> bool:
-    """Return whether a server with `gtids` and the log at `state` each have a transaction that the other lacks."""
-    beyond, known = gtids_beyond(state, gtids), state.executed
-    if isinstance(beyond, MariadbState) and isinstance(known, MariadbState):
-        for gtid in beyond:
-            if (last := known.newest(gtid.domain)) is not None and gtid.sequence <= last.sequence:
-                return True
-    return bool(beyond) and not _has_reached(gtids, state)
+    return compare(gtids, state).has_diverged()
 
 
 def _includes(state: LogState, gtids: ExecutedSet | None) -> bool:
-    return gtids is None or not gtids_beyond(state, gtids)
+    return gtids is None or not compare(gtids, state).errant()
 
 
 def _has_imports(gtids: ExecutedSet, state: LogState) -> bool:
     """Return whether a server with `gtids` has what the source had gained without a binlog at `state`."""
-    return not isinstance(gtids, GtidSet) or gtids >= unlogged_gtids(state)
-
-
-def _has_reached(gtids: ExecutedSet, state: LogState) -> bool:
-    """Return whether a server with `gtids` has every transaction that the log has at `state`."""
-    known = state.executed
-    if known is None or not known:
-        return True
-    if isinstance(known, GtidSet):
-        return isinstance(gtids, GtidSet) and gtids >= known
-    if not isinstance(gtids, MariadbState):
-        return False
-    # A position lacks a domain before its first use, and after its deletion. Only another domain can tell which.
-    is_later = not _includes(state, gtids)
-    return all(
-        is_later if (own := gtids.newest(domain)) is None else own == last or not known.has(own)
-        for domain, last in known.position().items()
-    )
+    return gtids.covers(state.unlogged)

@@ -19,7 +19,6 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import Position
 from kingbus_node.source.imports import import_recorded_by
-from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
 from kingbus_node.store.errors import InvalidEntryError
 from kingbus_node.store.metadata import Metadata
@@ -130,7 +129,7 @@ class Point(NamedTuple):
     def executed(self) -> ExecutedSet | None:
         """The GTIDs that the source had at this point, logged or not."""
         executed = self.state.executed
-        return executed | unlogged_gtids(self.state) if isinstance(executed, GtidSet) else executed
+        return None if executed is None else executed.union(self.state.unlogged)
 
     @property
     def position(self) -> Position | None:
@@ -248,16 +247,16 @@ def _around_break(since: Point | None, before: Point, meta: Meta) -> tuple[Point
     `before` is the point before the entry that records the break. An import happened a little earlier than that.
     """
     imported = import_recorded_by(Metadata(meta.json))
-    if imported is None or since is None or not isinstance(first := since.state.executed, GtidSet):
+    if imported is None or since is None or since.state.executed is None:
         return before, None
-    assert isinstance(before.state.executed, GtidSet)
-    executed, at = imported.since if imported.since.at else (before.state.executed, before.at)
+    first = GtidSet.expect(since.state.executed)  # only MySQL has imports
+    executed, at = imported.since if imported.since.at else (GtidSet.expect(before.state.executed), before.at)
 
     def point(unlogged: GtidSet, at: int) -> Point:
         metadata = before.state.metadata | Metadata.unlogged.to(str(unlogged))
         return Point(replace(before.state, executed=executed | first, metadata=metadata), at)
 
-    end = point(imported.before | unlogged_gtids(before.state), max(at, since.at))
+    end = point(imported.before | before.state.unlogged, max(at, since.at))
     return end if executed >= first else None, point(imported.after, before.at)
 
 

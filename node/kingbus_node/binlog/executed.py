@@ -6,7 +6,9 @@
 `a.covers(b)`         whether `a` has every transaction of `b`
 `a.beyond(b)`         the transactions of `a` that `b` lacks; for MariaDB, the last of each domain and server
 `a.count_beyond(b)`   their number; for MariaDB, an estimate from the sequence numbers
-`a.union(b)`          the transactions of both
+`a.first_beyond(b)`   for each of their writers, its name and the lowest GTID that it can have used
+`a.common(b)`         the GTIDs of `a` that `b` has; for MariaDB, only whole entries of the state
+`a.union(b)`          the transactions of either
 `a.written_by(name)`  the transactions of the server with that server_uuid (MySQL) or server_id (MariaDB)
 `a.writers()`         the names of the servers that wrote them
 

@@ -350,6 +350,14 @@ class GtidSet(Gtids):
     def union(self, other: Gtids | None) -> GtidSet:
         return self | GtidSet.expect(other)
 
+    def common(self, other: Gtids | None) -> GtidSet:
+        return self & GtidSet.expect(other)
+
+    def first_beyond(self, other: Gtids | None) -> Iterator[tuple[str, str]]:
+        for (uuid, tag), numbers in self.beyond(other).sources():
+            name, (first, _) = format_uuid(uuid), next(iter(numbers))
+            yield name, f"{name}:{tag}:{first}" if tag else f"{name}:{first}"
+
     def written_by(self, server: str) -> GtidSet:
         return self.only(parse_uuid(server))
 

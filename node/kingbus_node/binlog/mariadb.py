@@ -161,6 +161,15 @@ class MariadbState(Gtids):
                 merged.update(*gtid)
         return merged
 
+    def common(self, other: Gtids | None) -> MariadbState:
+        return MariadbState(filter(MariadbState.expect(other).has, self))
+
+    def first_beyond(self, other: Gtids | None) -> Iterator[tuple[str, str]]:
+        known = MariadbState.expect(other)
+        for gtid in self.beyond(known):
+            last = known.last_sequence(gtid.domain, gtid.server) or 0
+            yield str(gtid.server), str(gtid._replace(sequence=last + 1))
+
     def written_by(self, server: str) -> MariadbState:
         return MariadbState(gtid for gtid in self if str(gtid.server) == server)
 

@@ -179,7 +179,7 @@ class Channel(NamedTuple):
 
 
 class FilteredReplica(NamedTuple):
-    """A server that has been sent a filtered dump: see `serve.filtered_replicas`."""
+    """A server that has been sent a filtered dump: see `cluster.filtered_replicas`."""
 
     replica: str  # its server_uuid; on MariaDB, "server-" and its server_id
     user: str

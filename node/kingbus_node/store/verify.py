@@ -38,7 +38,6 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import EVENT_AT, format_checksum
 from kingbus_node.store.durable import FileHandle, read_at
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta
@@ -246,12 +245,7 @@ def _duplicate_gtids(state: LogState, meta: Meta) -> str:
         return ""
     new: ExecutedSet = executed_set(state.flavor)
     new.apply_delta(meta.gtids)
-    executed = state.executed
-    if isinstance(new, GtidSet) and isinstance(executed, GtidSet):
-        return str(new & executed)
-    if isinstance(new, MariadbState) and isinstance(executed, MariadbState):
-        return ",".join(str(gtid) for gtid in new if executed.has(gtid))
-    return ""
+    return new.common(state.executed).to_json()
 
 
 def _gtid_gaps(state: LogState) -> str:
