@@ -31,7 +31,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import RetryLaterError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import Archive, ArchiveGap, Changes, Metadata, Part
+from kingbus_node.store.metadata import ArchiveGap, Changes, Metadata, Part, StoredArchive
 
 logger = logging.getLogger(__name__)
 
@@ -279,10 +279,10 @@ class ArchiveController:
 
     def _new_part(self, metadata: Metadata) -> Changes:
         """Return the metadata change that starts a new archive part, or an empty dict if none is needed."""
-        known, cluster = metadata.archive or Archive(), self._cluster.cluster_id
+        known, cluster = metadata.archive or StoredArchive(), self._cluster.cluster_id
         if known.parts and known.cluster == cluster and known.foreign in (None, self._archive.url):
             return {}
         first = self._first_boundary()
         # the log may still include entries from earlier parts
         earlier = [part for part in known.parts if part.first < first] if self._log.state.first_index < first else []
-        return Metadata.archive.to(Archive(cluster, [*earlier, Part(secrets.token_hex(8), first)]))
+        return Metadata.archive.to(StoredArchive(cluster, [*earlier, Part(secrets.token_hex(8), first)]))

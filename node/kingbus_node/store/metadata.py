@@ -23,7 +23,7 @@ Changes: TypeAlias = dict[str, Json]
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class StoredSource:
     """The server whose binlogs the log holds. Its fields are empty until one has been reached."""
 
     flavor: str = ""
@@ -48,7 +48,7 @@ class ForcedSwitch(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class StoredSettings:
     """The source settings: see `source.settings`."""
 
     configured: Mapping[str, Json] = field(default_factory=dict, metadata={"rest": True})  # as in a configuration file
@@ -59,7 +59,7 @@ class Settings:
 
 
 @dataclass(frozen=True, slots=True)
-class Variables:
+class StoredVariables:
     """The source's system variables: see `store.source_variables`."""
 
     identity: str  # of the server that they were read from
@@ -94,7 +94,7 @@ class Part(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Archive:
+class StoredArchive:
     cluster: str = ""  # the one that writes to the newest part
     parts: Sequence[Part] = ()
     # The URL at which another history was found. Nothing is ever stored there again.
@@ -135,7 +135,7 @@ class FinishedPromotion(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Failover:
+class StoredFailover:
     """The promotion `number`, which replaces a source that has failed: see `failover.history`."""
 
     number: int
@@ -159,7 +159,7 @@ class Boot(NamedTuple):
     ignored: bool  # it ignored its persisted settings
 
 
-class Account(NamedTuple):
+class StoredAccount(NamedTuple):
     """The address and account with which a server replicates from this cluster. The password is not stored."""
 
     host: str
@@ -168,8 +168,8 @@ class Account(NamedTuple):
     tls: bool
 
 
-class Channel(NamedTuple):
-    """An `Account`, and the options of the server's replication channel."""
+class StoredChannel(NamedTuple):
+    """A `StoredAccount`, and the options of the server's replication channel."""
 
     host: str
     port: int
@@ -220,9 +220,9 @@ class Metadata(Mapping[str, Json]):
 
     # The source
     cluster_uuid: Key[str] = Key("cluster_uuid", "")  # the server_uuid that replicas and the source see
-    source: Key[Source] = Key("source", Source())
-    settings: Key[Settings] = Key("source_settings", Settings())
-    variables: Key[Variables | None] = Key("source_variables", None)
+    source: Key[StoredSource] = Key("source", StoredSource())
+    settings: Key[StoredSettings] = Key("source_settings", StoredSettings())
+    variables: Key[StoredVariables | None] = Key("source_variables", None)
     semi_sync: Key[bool] = Key("semi_sync", False)  # a source has used it with this cluster
     # How many other semi-sync replicas were seen, if Kingbus leaves acknowledging to them: see `source.other_replicas`.
     other_acknowledgers: Key[int] = Key("other_acknowledgers", 0)
@@ -240,7 +240,7 @@ class Metadata(Mapping[str, Json]):
     imports: Key[Sequence[ImportRecord]] = Key("imports", ())
 
     # The archive
-    archive: Key[Archive | None] = Key("archive", None)
+    archive: Key[StoredArchive | None] = Key("archive", None)
     archive_gap: Key[ArchiveGap | None] = Key("archive_hole", None)  # the latest
     writers: Key[Sequence[str]] = Key("writers", ())  # only in a restore's log: the whole archive's server_uuids
 
@@ -251,8 +251,8 @@ class Metadata(Mapping[str, Json]):
     promotion: Key[Promotion | None] = Key("promotion", None)  # in progress
     promotion_count: Key[int] = Key("promotions", 0)
     last_promotion: Key[FinishedPromotion | None] = Key("finished_promotion", None)  # recognizes a repeated command
-    next_failover: Key[Failover | None] = Key("next_failover", None)
-    last_failover: Key[Failover | None] = Key("last_failover", None)
+    next_failover: Key[StoredFailover | None] = Key("next_failover", None)
+    last_failover: Key[StoredFailover | None] = Key("last_failover", None)
     # False while no server is writable; None if Kingbus has never changed an access mode.
     writable: Key[Writable | Literal[False] | None] = Key("opened", None)
     # Candidates whose promotion has begun since a source was last made writable. If one of them is named as the source,
@@ -269,8 +269,8 @@ class Metadata(Mapping[str, Json]):
     repointing: Key[Sequence[str]] = Key("repointing", ())  # if one is found stopped, that was not the administrator
     boots: Key[Mapping[str, Boot]] = Key("unproven_boots", {})
     exact_boots: Key[Mapping[str, Boot]] = Key("exact_boots", {})
-    channels: Key[Mapping[str, Channel]] = Key("upstreams", {})  # of each server that has been a replica
-    last_account: Key[Account | None] = Key("upstream", None)  # of any candidate
+    channels: Key[Mapping[str, StoredChannel]] = Key("upstreams", {})  # of each server that has been a replica
+    last_account: Key[StoredAccount | None] = Key("upstream", None)  # of any candidate
     known_sources: Key[Mapping[str, KnownSource]] = Key("server_ids", {})  # past and present, by server_id
 
     def __init__(self, stored: Mapping[str, Json] | None = None) -> None:
@@ -313,3 +313,12 @@ class Metadata(Mapping[str, Json]):
 @cache
 def _kinds() -> dict[str, object]:
     return {attribute: get_args(hint)[0] for attribute, hint in get_type_hints(Metadata).items()}
+
+
+Source = StoredSource
+Settings = StoredSettings
+Variables = StoredVariables
+Archive = StoredArchive
+Failover = StoredFailover
+Account = StoredAccount
+Channel = StoredChannel

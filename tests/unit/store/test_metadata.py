@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from kingbus_node.store.entry import Json
-from kingbus_node.store.metadata import ForgottenDomain, Key, Metadata, Promotion, Source, Writable
+from kingbus_node.store.metadata import ForgottenDomain, Key, Metadata, Promotion, StoredSource, Writable
 from kingbus_node.store.state import LogState
 
 A, B = "db1:3306", "db2:3306"
@@ -90,7 +90,12 @@ def test_fields_that_a_later_release_adds_are_ignored() -> None:
 @pytest.mark.parametrize("stored", [True, 7, "text", [1], {"number": 1}, {"server": 1, "since_file": "1"}])
 def test_value_of_another_type_reads_as_the_default(stored: Json) -> None:
     metadata = Metadata(dict.fromkeys(("promotion", "opened", "source", "protected"), stored))
-    assert (metadata.promotion, metadata.writable, metadata.source, metadata.protected) == (None, None, Source(), ())
+    assert (metadata.promotion, metadata.writable, metadata.source, metadata.protected) == (
+        None,
+        None,
+        StoredSource(),
+        (),
+    )
 
 
 def test_default_removes_a_key() -> None:
