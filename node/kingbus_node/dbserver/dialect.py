@@ -65,6 +65,11 @@ class Dialect:
         return version_number(self.version_text)
 
     @property
+    def series(self) -> tuple[int, ...]:
+        """The first two numbers of the version, such as (8, 4)."""
+        return self.version[:2]
+
+    @property
     def is_mariadb(self) -> bool:
         return self.flavor is Flavor.MARIADB
 
@@ -190,6 +195,54 @@ class Dialect:
         """Whether SET ROLE takes one role at a time, and SHOW GRANTS lists a role's privileges under its own name."""
         return self.is_mariadb
 
+    @property
+    def can_be_provisioned(self) -> bool:
+        """Whether a command can make it a replica."""
+        return self.is_mariadb or self._mysql_since(5, 7)
+
+    @property
+    def can_clone(self) -> bool:
+        """Whether it has the clone plugin, and can persist skip_replica_start for the restart after a clone."""
+        return self._mysql_since(8, 0, 24)
+
+    def can_clone_from(self, donor: Dialect) -> bool:
+        """Return whether the versions match for a clone. Since 8.0.37, all releases of a series do."""
+        oldest = min(self.version, donor.version)
+        return self.version == donor.version or (self.series == donor.series and oldest >= (8, 0, 37))
+
+    def can_use_system_tables(self, version: tuple[int, ...]) -> bool:
+        """Return whether its accounts work with the system tables of an older version, if only after an upgrade."""
+        return version >= (8,) or not self._mysql_since(8)
+
+    @property
+    def has_worker_table(self) -> bool:
+        """Whether mysql.slave_worker_info has the positions of the parallel appliers by default."""
+        return self._mysql_since(8)
+
+    @property
+    def needs_server_id_at_start(self) -> bool:
+        """Whether it cannot replicate if it was started without a server_id, as it is by default."""
+        return not (self.is_mariadb or self._mysql_since(8))
+
+    @property
+    def may_lack_tls_1_2(self) -> bool:
+        """Whether it can be built with yaSSL, which ends at TLS 1.1."""
+        return not (self.is_mariadb or self._mysql_since(8))
+
+    @property
+    def can_cast_to_float(self) -> bool:
+        return self.is_mariadb or self._mysql_since(8)
+
+    @property
+    def has_column_statistics(self) -> bool:
+        """Whether it has the histograms that mysqldump 8 asks for."""
+        return self._mysql_since(8)
+
+    @property
+    def can_load_history(self) -> bool:
+        """Whether a dump can bring the history of system-versioned tables."""
+        return self._mariadb_since(10, 11)
+
     # Variables
 
     @property
@@ -285,6 +338,32 @@ class Dialect:
         if self.is_mariadb:
             return both | {"BINLOG MONITOR", "REPLICATION CLIENT", "SLAVE MONITOR", "REPLICA MONITOR", "SET USER"}
         return both | {"ROLE_ADMIN", "SET_USER_ID", "SET_ANY_DEFINER"}
+
+    @property
+    def super_implies_others(self) -> bool:
+        """Whether SUPER allows what the privileges do that were split off from it."""
+        return not self._mariadb_since(11, 0, 1)
+
+    @property
+    def replica_admin_privilege(self) -> str:
+        """The privilege to change, start and stop a channel."""
+        if self._mariadb_since(10, 5, 2):
+            return "REPLICATION SLAVE ADMIN"
+        return "REPLICATION_SLAVE_ADMIN" if self.has_dynamic_privileges else "SUPER"
+
+    @property
+    def skip_binlog_privilege(self) -> str:
+        """The privilege to set sql_log_bin."""
+        if self._mariadb_since(10, 5, 2):
+            return "BINLOG ADMIN"
+        return "SYSTEM_VARIABLES_ADMIN" if self.has_dynamic_privileges else "SUPER"
+
+    @property
+    def replay_privilege(self) -> str:
+        """The privilege to run BINLOG statements."""
+        if self._mariadb_since(10, 5, 2):
+            return "BINLOG REPLAY"
+        return "BINLOG_ADMIN" if self.has_dynamic_privileges else "SUPER"
 
     # Statements. A `channel` of None names none, which means all channels on MySQL, and the default one on MariaDB.
 
