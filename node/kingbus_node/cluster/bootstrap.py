@@ -47,11 +47,11 @@ class Bootstrapper:
     def __init__(
         self, loop: Loop, journal: Journal, terms: LeaderTermTracker, membership: Membership, listens_at: Address
     ) -> None:
-        self._call, self._raft, self._journal = loop.inbox.call, loop.raft, journal
+        self._call, self._journal = loop.call, journal
         self._name, self._own_cluster = loop.name, loop.options.own_cluster
         self._terms, self._membership = terms, membership
         # On loopback no attempt is left pending: a connection is accepted or refused at once.
-        direct = listens_at.is_loopback and loop.raft.address == str(listens_at)
+        direct = listens_at.is_loopback and loop.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
 
     def bootstrap(self, cluster_id: str | None, incarnation: int | None, voters: int, deadline: float) -> NewCluster:
@@ -63,7 +63,8 @@ class Bootstrapper:
         :param incarnation: the expected incarnation; the command is refused if the node has another
         :param voters: the number of voters to wait for before reading from the source
         """
-        identity, expected = self._raft.data_dir.identity, self._raft.configuration.expected_voters
+        status = self._terms.status
+        identity, expected = status.identity, status.configuration.expected_voters
         self._check_incarnation(incarnation)
         if identity.admitted and (cluster_id == identity.cluster or (cluster_id is None and expected > voters)):
             self._membership.lower_expected_voters(voters, deadline)
@@ -71,11 +72,11 @@ class Bootstrapper:
         check_bootstrap(cluster_id, self._own_cluster)
         self._await_peers(deadline)
         cluster_id = cluster_id or str(uuid.uuid4())
-        self._call(lambda: self._raft.bootstrap(cluster_id, self._name, voters, time.monotonic()))
+        self._call(lambda raft: raft.bootstrap(cluster_id, self._name, voters, time.monotonic()))
         return self._await_leadership(deadline)
 
     def _check_incarnation(self, incarnation: int | None) -> None:
-        actual = self._raft.data_dir.identity.incarnation
+        actual = self._terms.status.identity.incarnation
         if incarnation not in (None, actual):
             raise ChangeRefusedError(
                 f"this node's data directory was replaced: its incarnation (disk) is {actual}, not {incarnation}"
@@ -85,7 +86,7 @@ class Bootstrapper:
         """Raise ChangeRefusedError unless `cluster_id` could be bootstrapped on this node now. See `bootstrap`."""
         self._check_incarnation(incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
-        self._call(self._raft.check_new)
+        self._call(lambda raft: raft.check_new())
 
     def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> NewCluster:
         """Like `bootstrap`, from a staged log whose last configuration has only this node. May raise StoreError.
@@ -93,7 +94,7 @@ class Bootstrapper:
         The caller must have called `check_new` at least `CLAIM_SECONDS` ago.
         """
         install = partial(self._journal.install_with_identity, staged)
-        self._call(lambda: self._raft.bootstrap_staged(cluster_id, staged.state.term, install, time.monotonic()))
+        self._call(lambda raft: raft.bootstrap_staged(cluster_id, staged.state.term, install, time.monotonic()))
         return self._await_leadership(deadline)
 
     def _await_peers(self, deadline: float) -> None:
@@ -102,12 +103,12 @@ class Bootstrapper:
 
     def force_new_cluster(self, deadline: float) -> NewCluster:
         """Force a new single-node cluster from this node's log: see ``Raft.force_new_cluster``."""
-        if (reason := cluster_mismatch(self._raft.data_dir.identity.cluster, self._own_cluster)) is not None:
+        if (reason := cluster_mismatch(self._terms.status.identity.cluster, self._own_cluster)) is not None:
             raise ChangeRefusedError(f"cannot bootstrap: {reason}")
         self._await_peers(deadline)
 
-        def force() -> None:
-            raft, now = self._raft, time.monotonic()
+        def force(raft: Raft) -> None:
+            now = time.monotonic()
             members = [member.address for member in raft.configuration.members]
             if self._own_cluster is not None and is_copy(raft.address, members):
                 for peer in sorted(raft.peers):  # the loop closes these links, because the cluster id changes
@@ -121,9 +122,9 @@ class Bootstrapper:
         """Wait until this node is the leader, which the next command may require, and return the result."""
         terms = self._terms
         if not terms.wait(lambda: terms.current is not None or terms.failure is not None, deadline):
-            reason = self._raft.suspended or self._journal.low_space_reason or "check whether its disk is full"
+            reason = terms.status.suspended or self._journal.low_space_reason or "check whether its disk is full"
             raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {reason}")
-        identity = self._raft.data_dir.identity
+        identity = terms.status.identity
         return NewCluster(identity.cluster, identity.incarnation)
 
 

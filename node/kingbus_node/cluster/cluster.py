@@ -1,7 +1,8 @@
 """The interface between Raft and the rest of the node.
 
 `raft.core` and `driver` make the decisions, and `loop` runs them. The leader proposes through its `leader_term`, and
-`members` reports on the members. A single-node cluster runs the same code, and is its own quorum.
+`members` reports on the members. Only the loop touches the core; other threads read the `status` that it publishes.
+A single-node cluster runs the same code, and is its own quorum.
 """
 
 from __future__ import annotations
@@ -98,7 +99,6 @@ class Cluster:
             logger.warning("this node cannot be leader: %s", raft.suspended)
         if listening is None:
             run_standalone(raft, name)
-        self._raft = raft
         self._journal = journal
 
         self._inbox = inbox = Inbox()
@@ -114,13 +114,13 @@ class Cluster:
             check_peer=partial(_check_peer, log),
         )
         self._loop: Loop = Loop(
-            log, journal, terms, inbox, self._transport, name, options, on_sync=on_sync, on_commit=on_commit
+            raft, log, journal, terms, inbox, self._transport, name, options, on_sync=on_sync, on_commit=on_commit
         )
         self._table = MemberTable(self._loop, terms)
         listens = listening is not None
         self._membership = Membership(self._loop, self._terms, self._table, self._transport, listens=listens)
         self._bootstrapper = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
-        self.repairer = Repairer(log, journal, terms, self._table, self.open_stream, on_corruption)
+        self.repairer = Repairer(log, journal, self._loop, self._table, self.open_stream, on_corruption)
         journal.on_corruption = self.repairer.report
         log.on_corruption = self.repairer.on_read_error
         self._segments = SegmentServer(log, options.copy_rate, self.repairer.report)
@@ -128,7 +128,7 @@ class Cluster:
         self._loop.on_corrupt_entries = self.repairer.notify_peer
         self._loop.start()
         self.repairer.start()
-        if raft.data_dir.is_new:
+        if self.is_new:
             logger.info("%s", self._table.waiting_for())
 
     # Bootstrap: see `Bootstrapper`
@@ -150,36 +150,37 @@ class Cluster:
     @property
     def cluster_id(self) -> str:
         """The cluster id of this node's data directory; empty if it is new."""
-        return self._raft.data_dir.identity.cluster
+        return self._terms.status.identity.cluster
 
     @property
     def incarnation(self) -> int:
-        return self._raft.data_dir.identity.incarnation
+        return self._terms.status.identity.incarnation
 
     @property
     def is_voter(self) -> bool:
         """Whether this node is a voter and its incarnation is admitted."""
-        raft = self._raft
-        return raft.data_dir.admitted and raft.configuration.is_voter(raft.address)
+        status = self._terms.status
+        return status.identity.admitted and status.configuration.is_voter(self.address)
 
     @property
     def expected_voters(self) -> int:
         """The number of voters to wait for before reading from the source; 0 once it was reached."""
-        return self._raft.configuration.expected_voters
+        return self._terms.status.configuration.expected_voters
 
     @property
     def is_changing_members(self) -> bool:
         """Whether the log holds an uncommitted membership change, which may still be discarded."""
-        return self._raft.configuration_index > self._raft.commit_index
+        return self._terms.status.is_changing_members
 
     @property
     def waiting_for(self) -> str | None:
         """A status message with advice while this node waits for a quorum or for more voters; else None."""
         if not self.has_quorum_contact:
             return self._advice_if_new() or self._table.waiting_for()
-        if not self.expected_voters:
+        configuration = self._terms.status.configuration
+        if not configuration.expected_voters:
             return None
-        text = f"the cluster has {len(self._raft.configuration.voters)} of {self.expected_voters} expected voters"
+        text = f"the cluster has {len(configuration.voters)} of {configuration.expected_voters} expected voters"
         if self._options.own_cluster is not None:
             return text
         return f"{text}: run `kingbus members add`, or `kingbus init --voters 1` to start with fewer"
@@ -187,7 +188,7 @@ class Cluster:
     @property
     def is_new(self) -> bool:
         """Whether this node's data directory is empty and belongs to no cluster."""
-        return self._raft.data_dir.is_new
+        return self._terms.status.is_new
 
     def _advice_if_new(self) -> str:
         claimed = any(greeting.cluster for greeting in self._table.greetings())
@@ -236,7 +237,7 @@ class Cluster:
     @property
     def known_commit_index(self) -> int:
         """The last entry that may be committed; never below ``commit_index``. See ``Raft.known_commit_index``."""
-        return self._inbox.call(lambda: self._raft.known_commit_index)
+        return self._loop.call(lambda raft: raft.known_commit_index)
 
     @property
     def last_index(self) -> int:
@@ -255,7 +256,7 @@ class Cluster:
 
     @property
     def term(self) -> int:
-        return self._raft.term
+        return self._terms.status.term
 
     @property
     def leader(self) -> str | None:
@@ -270,7 +271,7 @@ class Cluster:
     @property
     def has_quorum_contact(self) -> bool:
         """Whether this node had quorum contact within the last election timeout, as leader or through its leader."""
-        return time.monotonic() - self._terms.contact <= self._raft.settings.election_timeout
+        return time.monotonic() - self._terms.contact <= self._terms.status.election_timeout
 
     @property
     def contact(self) -> float:
@@ -283,7 +284,7 @@ class Cluster:
 
         If all nodes are low on space, one still leads, but accepts nothing from the source.
         """
-        return self._raft.suspended or self._journal.low_space_reason
+        return self._terms.status.suspended or self._journal.low_space_reason
 
     @property
     def ineligible_reason(self) -> str | None:
@@ -350,11 +351,11 @@ class Cluster:
 
         The leader always may, because a lagging node may not know yet that its leader is a member.
         """
-        raft = self._raft
-        return address == raft.leader or raft.configuration.get(address) is not None
+        status = self._terms.status
+        return address == status.leader or status.configuration.get(address) is not None
 
     def _greeting(self, purpose: Purpose, link: int, receiver: str) -> Hello:
-        greeting = self._inbox.call(lambda: self._raft.greeting(receiver))
+        greeting = self._loop.call(lambda raft: raft.greeting(receiver))
         return Hello(
             purpose=purpose,
             link=link,

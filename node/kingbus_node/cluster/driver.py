@@ -153,7 +153,8 @@ class Driver:
 
         Simulation: ``acknowledge-own-sync``, seed 3; ``acknowledge-when-deposed``, case deposed-feed.
         """
-        return self.raft.readable_index if self.raft.leadership is self._feed_term.leadership else None
+        raft = self.raft
+        return raft.readable_index if raft.leadership is not None and raft.term == self._feed_term.term else None
 
     def _offer(self, entry: Entry) -> int | None:
         try:

@@ -14,9 +14,11 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final, Protocol, TypeVar
 
 from kingbus_node.cluster.journal import Draft
+from kingbus_node.cluster.status import RaftStatus
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import (
@@ -55,16 +57,16 @@ class Owner(Protocol):
 class LeaderTerm:
     """The handle for proposing entries during one term as leader. Once it has ended, its methods raise ConsensusError.
 
-    Thread-safe, except for `offer`. Term and commit listeners must not call it.
+    Thread-safe, except for `offer`, `committed` and `end`, which are for the core's owner. Term and commit listeners
+    must not call it.
     """
 
-    def __init__(self, terms: LeaderTermTracker, leadership: Leadership, term: int) -> None:
-        self.term = term
+    def __init__(self, terms: LeaderTermTracker, owner: Owner, raft: Raft, leadership: Leadership) -> None:
+        self.term = raft.term
         self.ended = False
-        self.leadership = leadership
-        """The core's state for this leader term."""
-        self._terms = terms
-        self._raft, self._owner = terms.raft, terms.owner
+        self._terms, self._owner = terms, owner
+        self._raft, self._leadership = raft, leadership  # only for code that runs in the owner
+        self._committed_at_end = 0
         self._in_flight = 0
         self._proposed: deque[tuple[int, int, int, float]] = deque()  # uncommitted: last index, bytes, entries, time
 
@@ -132,12 +134,12 @@ class LeaderTerm:
 
     def _check(self, needs_space: bool = False) -> None:
         """Like `check`, in the core's owner. With `needs_space`, refuse if this disk or too many others are full."""
-        if self._raft.leadership is not self.leadership:
+        if self._raft.leadership is not self._leadership:
             self._terms.refresh()
         self.check()
         if needs_space and self._raft.storage.low_on_space:
             raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
-        if needs_space and self.leadership.quorum_lacks_space():
+        if needs_space and self._leadership.quorum_lacks_space():
             raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
 
     def _fail_owner(self, error: StoreError) -> ConsensusFailedError:
@@ -154,7 +156,8 @@ class LeaderTerm:
 
     @property
     def last_index(self) -> int:
-        return self._raft.storage.last_index
+        """The last entry in the log, committed or not. It waits for the core's owner."""
+        return self._owner.call(lambda: self._raft.storage.last_index)
 
     def is_committed(self, index: int) -> bool:
         """Return whether this term's entry `index` is committed and readable; OutcomeUnknownError if it may be lost.
@@ -162,7 +165,7 @@ class LeaderTerm:
         After the term has ended, the core's commit index proves nothing: the next leader may have committed a different
         entry at that index. Simulation: ``commit-by-index``, seed 7.
         """
-        is_certain = not self.ended or index <= self.leadership.committed
+        is_certain = not self.ended or index <= self._committed_at_end
         if is_certain and self._terms.commit_index >= index:
             return True
         self._terms.check()
@@ -196,6 +199,11 @@ class LeaderTerm:
             self._in_flight -= cost
             self._terms.commit_seconds += [self._raft.now - proposed_at] * count
 
+    def end(self) -> None:
+        """End this leader term, and keep how far it has committed. The caller holds ``changed``."""
+        self._committed_at_end = self._leadership.committed
+        self.ended = True
+
     @property
     def all_committed(self) -> bool:
         """Whether all proposals are committed. The caller holds ``changed``."""
@@ -210,11 +218,13 @@ class LeaderTerm:
             self._check()
             wanted = make(self._raft.configuration)  # a refusal by `make` is final
             try:
-                return self._raft.propose_configuration(wanted, time.monotonic())
+                index = self._raft.propose_configuration(wanted, time.monotonic())
             except ChangeRefusedError as refusal:
                 return refusal
             except StoreError as error:
                 raise self._fail_owner(error) from error
+            self._terms.refresh()  # the next request may look up a member in the status
+            return index
 
         retry_until, version = min(deadline, time.monotonic() + QUORUM_RETRY_SECONDS), self._terms.version
         while not isinstance(index := self._owner.call(propose), int):
@@ -257,7 +267,8 @@ class LeaderTermTracker:
         max_in_flight: int,
         not_leader_error: Callable[[], NotLeaderError],
     ) -> None:
-        self.raft, self.owner = raft, owner
+        self._raft, self._owner = raft, owner
+        self.status = RaftStatus.of(raft)
         self.max_in_flight = max_in_flight
         self.not_leader_error = not_leader_error
         self._lock = threading.RLock()
@@ -269,10 +280,6 @@ class LeaderTermTracker:
         """The seconds from proposal to commit of each entry, until the owner takes them for the metrics."""
         self.commit_index = commit_index
         self.current: LeaderTerm | None = None
-        self.leader: str | None = None
-        """The leader's address."""
-        self.transfer_target: str | None = None
-        """The target of this leader's running leadership transfer."""
         self.leader_changes = 0
         self.version = 0
         """A counter that advances on every event that a membership change may be waiting for."""
@@ -288,25 +295,28 @@ class LeaderTermTracker:
 
     def refresh(self) -> None:
         """Update this state from the core, and notify the term listeners."""
-        raft = self.raft
+        raft = self._raft
         leadership, configured_at = raft.leadership, raft.configuration_index
         target = None if leadership is None else leadership.transfer_target
         is_ready = leadership is not None and self.commit_index >= leadership.noop_index
-        configured = configured_at, configured_at <= raft.commit_index
-        seen = (leadership, is_ready, raft.term, raft.leader, target, raft.suspended, configured)
+        # The inputs of `RaftStatus` too. This runs for every commit, so it reads attributes and calls nothing.
+        leading = leadership, is_ready, raft.term, raft.leader, target, raft.suspended, raft.settings.election_timeout
+        members = raft.configuration, configured_at, configured_at <= raft.commit_index
+        seen = leading, members, raft.data_dir.identity, raft.storage.last_index > 0
         if seen == self._seen or self.failure is not None or self.closed:  # a stopped core's state is stale
             return
         with self.changed:
-            self._seen, self.contact = seen, raft.quorum_contact
+            self._seen, self.status = seen, RaftStatus.of(raft)
+            self.contact = raft.quorum_contact  # after the status: the read lease must see whose quorum this is
             self.version += 1
-            self.leader, self.transfer_target = raft.leader, target
             if raft.leader is not None and (raft.term, raft.leader) != self._elected:
                 self._elected = (raft.term, raft.leader)
                 self.leader_changes += 1
-            if self.current is not None and self.current.leadership is not leadership:
-                self.current.ended, self.current = True, None
+            if self.current is not None and (leadership is None or self.current.term != raft.term):
+                self.current.end()
+                self.current = None
             if leadership is not None and self.current is None:
-                self.current = self.leader_term_class(self, leadership, raft.term)
+                self.current = self.leader_term_class(self, self._owner, raft, leadership)
             self.changed.notify_all()
         if self._notified is not self.current:
             self._notify(None)
@@ -337,9 +347,10 @@ class LeaderTermTracker:
             self.failure = self.failure or failure
             self.closed = self.closed or failure is None
             self.version += 1
-            self.leader, self.contact = None, -math.inf
+            self.status, self.contact = replace(self.status, leader=None), -math.inf
             if self.current is not None:
-                self.current.ended, self.current = True, None
+                self.current.end()
+                self.current = None
             self.changed.notify_all()
         self._notify(None)
 
@@ -402,4 +413,4 @@ class LeaderTermTracker:
             self._term_listeners.append(listener)
             listener(self._notified)
 
-        self.owner.call(add)
+        self._owner.call(add)

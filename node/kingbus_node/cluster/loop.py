@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from kingbus_node.cluster import upkeep
 from kingbus_node.cluster.driver import Driver, Feed
@@ -32,6 +32,7 @@ from kingbus_node.cluster.syncer import Syncer
 from kingbus_node.cluster.transport.frames import Ping, Pong
 from kingbus_node.cluster.transport.links import Lane, Link
 from kingbus_node.cluster.transport.transport import Transport
+from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import CorruptEntryError, OutdatedLogError, ProtocolError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.messages import FROM_LEADER, Message
@@ -46,9 +47,13 @@ _BOOKKEEPING_SECONDS: Final = 0.02
 """How long after a sync the mark, the free space, the quorum contact and the metrics are brought up to date."""
 _KEEPALIVES: Final = (Ping, Pong)
 
+T = TypeVar("T")
+
 
 class Loop:
-    """The owner of the Raft core. Start and close it once. Other threads use `inbox`. Implements `driver.Host`.
+    """The owner of the Raft core. Start and close it once. Implements `driver.Host`.
+
+    Other threads read the last `status.RaftStatus`, and reach the core only through `call`.
 
     :param on_sync: receives each sync's seconds, for metrics
     :param on_commit: receives each entry's seconds from proposal to commit, for metrics
@@ -56,6 +61,7 @@ class Loop:
 
     def __init__(
         self,
+        raft: Raft,
         log: Log,
         journal: Journal,
         terms: LeaderTermTracker,
@@ -67,8 +73,9 @@ class Loop:
         on_sync: Callable[[float], None],
         on_commit: Callable[[float], None],
     ) -> None:
-        self.raft, self.inbox, self.name, self.options = terms.raft, inbox, name, options
-        self.peers = Peers(self.raft, transport, journal.report_corruption)
+        self._raft = raft
+        self.address, self.inbox, self.name, self.options = raft.address, inbox, name, options
+        self.peers = Peers(self._raft, transport, journal.report_corruption)
         self.send = self.peers.send
         self.publish = journal.commit
         on_copied = partial(inbox.post, self._end_copy)
@@ -77,7 +84,7 @@ class Loop:
         """Notifies a peer that its entries from an index on arrived corrupt, which only this node has seen."""
         self._log, self._journal, self._terms = log, journal, terms
         self._on_sync, self._on_commit = on_sync, on_commit
-        self._driver = Driver(self.raft, terms, self, Draft)
+        self._driver = Driver(self._raft, terms, self, Draft)
         self._suspend_reason: str | None = None
         self._running = True
         self._feed_fd = self._polled_feed = -1
@@ -101,6 +108,19 @@ class Loop:
         self._thread.join()
         self.copier.close()
         self._syncer.close()
+
+    def call(self, request: Callable[[Raft], T]) -> T:
+        """Have the loop call `request` with the core, as `Inbox.call` does. The result must not refer to the core.
+
+        On return, the status shows the request's changes.
+        """
+
+        def run() -> T:
+            result = request(self._raft)
+            self._terms.refresh()
+            return result
+
+        return self.inbox.call(run)
 
     # Requests: see `Inbox`
 
@@ -129,7 +149,7 @@ class Loop:
         staged, held = self.copier.result()
         if not self._running:
             return
-        if staged is not None and self.raft.leadership is None:
+        if staged is not None and self._raft.leadership is None:
             try:
                 members = self._journal.install(staged)
             except LogFailedError:
@@ -137,7 +157,7 @@ class Loop:
             except StoreError as error:
                 logger.warning("cannot install the copied log: %s", error)
             else:
-                self.raft.log_installed(*members, time.monotonic())
+                self._raft.log_installed(*members, time.monotonic())
                 return
         if held is not None and (link := self.peers.links.get(held[0])) is not None:
             self._step(link, held[1])
@@ -221,7 +241,7 @@ class Loop:
                 self._receive(link, lane)
         if now >= driver.deadline:
             try:
-                self.raft.tick(time.monotonic())
+                self._raft.tick(time.monotonic())
             except LogFullError as error:
                 logger.debug("cannot start an election: %s", error)
         if now >= self._next_ping:
@@ -230,7 +250,7 @@ class Loop:
 
     def _receive(self, link: Link, lane: Lane) -> None:
         for message in self.peers.receive(link, lane):
-            identity = self.raft.data_dir.identity
+            identity = self._raft.data_dir.identity
             may_copy = identity.cluster and not identity.outdated
             if isinstance(message, _KEEPALIVES):
                 self.peers.on_keepalive(link, message)
@@ -246,11 +266,11 @@ class Loop:
             self.peers.drop(link, error)
             if isinstance(error, CorruptEntryError):
                 self.on_corrupt_entries(link.address, error.entry)
-        if self.raft.data_dir.identity is not self.peers.greeted_as:
+        if self._raft.data_dir.identity is not self.peers.greeted_as:
             self._reconnect_if_changed()
 
     def _reconnect_if_changed(self) -> None:
-        if self.raft.data_dir.identity is not self.peers.greeted_as:
+        if self._raft.data_dir.identity is not self.peers.greeted_as:
             self.peers.reconnect_if_changed()
             self._next_ping = 0.0  # a new cluster id may make this node ineligible to lead
 
@@ -258,7 +278,7 @@ class Loop:
 
     def _do_bookkeeping(self) -> None:
         self._next_bookkeeping = 0.0
-        self._terms.contact = self.raft.quorum_contact
+        self._terms.contact = self._raft.quorum_contact
         self.peers.dial_members()
         self._log.flush_mark()
         self._journal.check_space()
@@ -268,13 +288,13 @@ class Loop:
 
     def _keep_up(self, now: float) -> None:
         self.peers.ping(now)
-        upkeep.scale_timeout(self.raft, self.peers.links, self.options.election_timeout)
-        upkeep.suspend(self.raft, self._reason_not_to_lead(now), now, requested=self._suspend_reason is not None)
-        upkeep.record_names(self.raft, self.peers.greetings, (self.name, self.options.priority), now)
+        upkeep.scale_timeout(self._raft, self.peers.links, self.options.election_timeout)
+        upkeep.suspend(self._raft, self._reason_not_to_lead(now), now, requested=self._suspend_reason is not None)
+        upkeep.record_names(self._raft, self.peers.greetings, (self.name, self.options.priority), now)
 
     def _reason_not_to_lead(self, now: float) -> str | None:
         """Return a reason if the disk is full or hangs, or its data is corrupt or belongs to another cluster."""
-        raft, journal = self.raft, self._journal
+        raft, journal = self._raft, self._journal
         reason = cluster_mismatch(raft.data_dir.identity.cluster, self.options.own_cluster) or self._suspend_reason
         reason = reason or journal.unwritable_reason or journal.corrupt_tail_reason
         if reason is None and self._sync_start is not None and len(raft.configuration.voters) > 1:

@@ -11,6 +11,7 @@ from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.configuration import Member, MemberRole
+from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import waiting_message
 
@@ -60,16 +61,16 @@ class MemberTable:
     """Looks up the members' names, addresses and status, in the Raft configuration and the peers' greetings."""
 
     def __init__(self, loop: Loop, terms: LeaderTermTracker) -> None:
-        self._loop, self._raft, self._peers, self._terms = loop, loop.raft, loop.peers, terms
+        self._loop, self._peers, self._terms = loop, loop.peers, terms
 
     # `Cluster` documents these methods
 
     def members(self) -> list[MemberStatus]:
-        return self._loop.inbox.call(lambda: [self._status(member) for member in self._raft.configuration.members])
+        return self._loop.call(lambda raft: [self._status(raft, member) for member in raft.configuration.members])
 
     def info_of(self, name: str) -> Mapping[str, str]:
         address = self.find(name)
-        if address == self._raft.address:
+        if address == self._loop.address:
             return self._loop.options.info
         greeting = self._peers.greetings.get(address or "")
         return {} if greeting is None else greeting.info
@@ -78,10 +79,10 @@ class MemberTable:
         return list(self._peers.greetings.values())
 
     def waiting_for(self) -> str:
-        return self._loop.inbox.call(self._waiting_for)
+        return self._loop.call(self._waiting_for)
 
-    def _waiting_for(self) -> str:
-        raft, links, greetings = self._raft, self._peers.links, self._peers.greetings
+    def _waiting_for(self, raft: Raft) -> str:
+        links, greetings = self._peers.links, self._peers.greetings
         data_dir, configuration = raft.data_dir, raft.configuration
         member, assigned = configuration.get(raft.address), self._loop.options.own_cluster
         if data_dir.is_new and assigned is not None:
@@ -137,7 +138,7 @@ class MemberTable:
 
     @property
     def leader(self) -> str | None:
-        address = self._terms.leader
+        address = self._terms.status.leader
         return None if address is None else self.name_of(address)
 
     def find(self, name: str) -> str | None:
@@ -145,26 +146,26 @@ class MemberTable:
 
         Raises ChangeRefusedError if several members have the name.
         """
-        members = self._raft.configuration.members
-        if self._raft.configuration.get(name) is not None:
+        configuration = self._terms.status.configuration
+        if configuration.get(name) is not None:
             return name
-        found = sorted(m.address for m in members if name in (m.name, self.name_of(m.address)))
+        found = sorted(m.address for m in configuration.members if name in (m.name, self.name_of(m.address)))
         if len(found) > 1:
             raise ChangeRefusedError(f"{len(found)} members are named {name}: use an address, {' or '.join(found)}")
         return found[0] if found else None
 
     def name_of(self, address: str) -> str:
         """Return a node's name from its greeting, else from the configuration, else its address."""
-        if address == self._raft.address:
+        if address == self._loop.address:
             return self._loop.name
         greeting = self._peers.greetings.get(address)
         if greeting is not None:
             return greeting.name
-        member = self._raft.configuration.get(address)
+        member = self._terms.status.configuration.get(address)
         return member.name if member is not None and member.name else address
 
-    def _status(self, member: Member) -> MemberStatus:
-        raft, address = self._raft, member.address
+    def _status(self, raft: Raft, member: Member) -> MemberStatus:
+        address = member.address
         is_local = address == raft.address
         link = self._peers.links.get(address)
         leadership = raft.leadership

@@ -23,7 +23,7 @@ class Membership:
     def __init__(
         self, loop: Loop, terms: LeaderTermTracker, table: MemberTable, transport: Transport, *, listens: bool
     ) -> None:
-        self._loop, self._raft, self._terms = loop, loop.raft, terms
+        self._loop, self._terms = loop, terms
         self._table, self._transport, self._listens = table, transport, listens
 
     def add(self, name: str, address: str, role: MemberKind, priority: int, deadline: float) -> None:
@@ -58,7 +58,7 @@ class Membership:
                 "this node does not accept connections from other nodes: set raft.listen (and raft.advertise, if they "
                 "reach it at another address) and restart it"
             )
-        if address == self._raft.address:
+        if address == self._loop.address:
             raise ChangeRefusedError(f"{address} is this node's own address")
         until = min(deadline, time.monotonic() + PROBE_SECONDS)
         try:
@@ -69,9 +69,9 @@ class Membership:
                 f"cannot add {address}: {str(error) or type(error).__name__}. "
                 "Check that the node is running, and that this is its Raft address (raft.listen or raft.advertise)"
             ) from error
-        members = self._raft.configuration.members
-        owners = {self._raft.data_dir.identity.incarnation: self._loop.name} | {
-            m.incarnation: m.name for m in members if m.address != address
+        status = self._terms.status
+        owners = {status.identity.incarnation: self._loop.name} | {
+            m.incarnation: m.name for m in status.configuration.members if m.address != address
         }
         if hello.incarnation in owners:
             raise ChangeRefusedError(
@@ -90,20 +90,15 @@ class Membership:
         """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
         leader_term, terms = self._terms.leader_term(), self._terms
         address = None if name is None else self._require_address(name)
-        if address == self._raft.address:  # a repeated command
+        if address == self._loop.address:  # a repeated command
             return self._loop.name
-
-        def start() -> str:
-            target = self._raft.transfer(address, time.monotonic())
-            terms.refresh()
-            return target
 
         def is_settled() -> bool:
             if not leader_term.ended:
-                return terms.transfer_target is None
-            return terms.leader is not None or terms.failure is not None or terms.closed
+                return terms.status.transfer_target is None
+            return terms.status.leader is not None or terms.failure is not None or terms.closed
 
-        chosen_name = self._table.name_of(self._loop.inbox.call(start))
+        chosen_name = self._table.name_of(self._loop.call(lambda raft: raft.transfer(address, time.monotonic())))
         if not terms.wait(is_settled, deadline):
             raise DeadlineError(f"leadership transfer to {chosen_name} timed out; it may still complete")
         leader = self._table.leader
@@ -113,7 +108,7 @@ class Membership:
 
     def lower_expected_voters(self, voters: int, deadline: float) -> None:
         """Lower the number of voters that the cluster waits for, if it is above `voters`."""
-        if self._raft.configuration.expected_voters > voters:
+        if self._terms.status.configuration.expected_voters > voters:
             if self._terms.current is None:
                 leader = self._table.leader or "unknown"
                 raise ChangeRefusedError(f"only the leader can lower the number of voters to {voters}: it is {leader}")
@@ -123,6 +118,7 @@ class Membership:
         """Return the address of the member with this name or address."""
         address = self._table.find(name)
         if address is None:
-            names = ", ".join(self._table.name_of(member.address) for member in self._raft.configuration.members)
+            members = self._terms.status.configuration.members
+            names = ", ".join(self._table.name_of(member.address) for member in members)
             raise ChangeRefusedError(f"there is no member {name}: the members are {names}")
         return address

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import select
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -45,8 +45,10 @@ class Peers:
     def __init__(self, raft: Raft, transport: Transport, on_corruption: Callable[[int], None]) -> None:
         self.poll = select.poll()  # unlike epoll, it takes no system call to change what is polled
         self.links: dict[str, Link] = {}
-        self.greetings: dict[str, Hello] = {}
-        """The last greeting from each connected node, and from each member that was connected, by address."""
+        self.greetings: Mapping[str, Hello] = {}
+        """The last greeting from each connected node, and from each member that was connected, by address.
+        It is replaced and never changed, so any thread may read it.
+        """
         self.lanes: dict[int, tuple[Link, Lane]] = {}  # by file descriptor
         self.unread: set[int] = set()
         """The descriptors of lanes with input that `poll` does not report."""
@@ -85,7 +87,7 @@ class Peers:
         if address in self.links:
             self.drop(self.links[address], LinkError("the peer has reconnected"))
         link = self.links[address] = Link(connected, self._raft.settings.window_bytes + MAX_TAIL, now)
-        self.greetings[address] = hello
+        self.greetings = {**self.greetings, address: hello}
         for lane in link.lanes:
             self.lanes[lane.fd] = link, lane
             self.poll.register(lane.fd, select.POLLIN)
@@ -124,7 +126,7 @@ class Peers:
         del self.links[link.address]
         if self._raft.configuration.get(link.address) is None:  # keep no state for arbitrary non-members
             del self._traffic[link.address]
-            self.greetings.pop(link.address, None)
+            self.greetings = {address: hello for address, hello in self.greetings.items() if address != link.address}
         link.close()
         self._transport.link_closed(link.address, link.number)
 

@@ -15,9 +15,10 @@ from dataclasses import dataclass, field
 from typing import BinaryIO, Final
 
 from kingbus_node.cluster.journal import Journal
-from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.log_transfer import OpenStream, receive_json, segment_stream, send_json
+from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import MemberTable
+from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.entry import HEADER_SIZE, MAX_META, MAX_PAYLOAD, Json
 from kingbus_node.store.errors import CorruptLogError, PurgedError, StoreError
@@ -79,13 +80,13 @@ class Repairer:
         self,
         log: Log,
         journal: Journal,
-        terms: LeaderTermTracker,
+        loop: Loop,
         table: MemberTable,
         open_stream: OpenStream,
         on_corruption: Callable[[], None],
     ) -> None:
-        self._log, self._journal, self._raft = log, journal, terms.raft
-        self._terms, self._table, self._open_stream = terms, table, open_stream
+        self._log, self._journal, self._loop = log, journal, loop
+        self._table, self._open_stream = table, open_stream
         self._on_corruption = on_corruption
         self._suspects = {first: _Suspect() for first in log.corrupt_segments}
         self._changed = threading.Condition()
@@ -147,7 +148,7 @@ class Repairer:
             )
         problems = []
         for member in self._table.members():
-            if member.address == self._raft.address or not member.reachable:
+            if member.address == self._loop.address or not member.reachable:
                 continue
             try:
                 self._repair_from(member.address, first_index)
@@ -172,14 +173,13 @@ class Repairer:
         Otherwise this node must not lead, because it could not replicate those entries. None: the tail is intact.
         """
 
-        def discard() -> bool:
+        def discard(raft: Raft) -> bool:
             self._journal.clear_read_cache()
-            discarded = index is None or self._raft.discard_from(index, time.monotonic())
+            discarded = index is None or raft.discard_from(index, time.monotonic())
             self._journal.corrupt_tail = 0 if discarded or index is None else index
-            self._terms.refresh()
             return discarded
 
-        return self._terms.owner.call(discard)
+        return self._loop.call(discard)
 
     def on_read_error(self, corruption: CorruptLogError) -> bool:
         """Schedule a repair, as the `Log.on_corruption` callback. Returns False: the reader retries by itself."""

@@ -183,9 +183,8 @@ class Raft:
 
     @property
     def deadline(self) -> float:
-        """The time at which ``tick`` is due. Thread-safe."""
-        leadership = self.leadership
-        return self._election_deadline if leadership is None else leadership.deadline
+        """The time at which ``tick`` is due."""
+        return self._election_deadline if self.leadership is None else self.leadership.deadline
 
     @property
     def quorum_contact(self) -> float:

@@ -123,10 +123,11 @@ def test_corrupt_unreplicated_entry_does_not_stop_cluster(lab: Lab, monkeypatch:
     journal = follower.cluster._journal
     monkeypatch.setattr(type(journal), "writable", property(lambda self: self is not journal))
     monkeypatch.setattr(Leadership, "quorum_lacks_space", lambda _: False)  # so that the leader sends it nothing
-    leadership = leader.cluster._raft.leadership
-    assert leadership is not None
     wait_until(
-        lambda: leadership.progress[follower.address].full, TIMEOUT, "the other one to take nothing", interval=0.005
+        lambda: leader.cluster._loop.call(lambda raft: raft.leadership.progress[follower.address].full),
+        TIMEOUT,
+        "the other one to take nothing",
+        interval=0.005,
     )
     index = leader.cluster.leader_term().propose([note("nobody else has it", 4000)])
     wait_until(lambda: leader.log.durable_index >= index, TIMEOUT, "it is on the leader's disk", interval=0.005)

@@ -54,12 +54,13 @@ def test_long_round_trips_do_not_extend_isolation_timeout(
     with Lab(tmp_path) as lab:
         nodes = lab.start_cluster(size, election_timeout=1.0)
         wait_until(
-            lambda: all(n.cluster._raft.settings.election_timeout >= 2.9 for n in nodes),
+            lambda: all(n.cluster._terms.status.election_timeout >= 2.9 for n in nodes),
             TIMEOUT,
             "timeouts to grow",
             interval=0.005,
         )
-        assert max(n.cluster._raft.settings.heartbeat_interval for n in nodes) < 0.2, "they come as often as before"
+        intervals = [n.cluster._loop.call(lambda raft: raft.settings.heartbeat_interval) for n in nodes]
+        assert max(intervals) < 0.2, "they come as often as before"
         lab.write("x")
         leader = lab.leader()
         follower = next(node for node in nodes if node is not leader)

@@ -138,7 +138,9 @@ def test_leader_work_starts_with_the_expected_voters(lab: Lab) -> None:
     voter_counts: list[int] = []
     first.cluster.add_term_listener(
         lambda leader_term: (
-            voter_counts.append(len(first.cluster._raft.configuration.voters)) if leader_term is not None else None
+            voter_counts.append(len(first.cluster._terms.status.configuration.voters))
+            if leader_term is not None
+            else None
         )
     )
     first.cluster.bootstrap(voters=3, deadline=new_deadline())
@@ -149,7 +151,7 @@ def test_leader_work_starts_with_the_expected_voters(lab: Lab) -> None:
     first.stop()
     first.start()
     lab.leader()
-    assert first.cluster._raft.configuration.expected_voters == 0
+    assert first.cluster.expected_voters == 0
 
 
 def restore(node: Node, copy: Path) -> None:
@@ -241,9 +243,9 @@ def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
 
         def watch(seen: list[str] = seen, over: threading.Event = over) -> None:
             while not over.is_set():
-                new = victim.running and not victim.cluster._raft.data_dir.admitted
+                new = victim.running and not victim.cluster._terms.status.identity.admitted
                 there = next(m for m in leader.cluster.members() if m.address == victim.address)
-                still = victim.running and not victim.cluster._raft.data_dir.admitted
+                still = victim.running and not victim.cluster._terms.status.identity.admitted
                 if new and still and there.role == "voter" and there.reachable:
                     seen.append(f"{there}")
 

@@ -62,7 +62,7 @@ def reset_if_outdated(node: Node) -> None:
 
 def remembers(node: Node, peer: Node, index: int) -> bool:
     """Return whether `node` has recorded that `peer` reached `index`."""
-    known = node.cluster._raft._peer_progress.get(peer.address, {})
+    known = node.cluster._loop.call(lambda raft: dict(raft._peer_progress.get(peer.address, {})))
     return any(progress.committed >= index for progress in known.values())
 
 
@@ -135,7 +135,7 @@ def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Pat
         wait_until(lambda: not restored.cluster.is_voter, TIMEOUT, "it is told", interval=0.005)
         demoted_at = time.monotonic()
         wait_until(
-            lambda: third.cluster._raft.campaign_start > demoted_at + 2,
+            lambda: third.cluster._loop.call(lambda raft: raft.campaign_start) > demoted_at + 2,
             TIMEOUT,
             "the third one stands for election",
             interval=0.005,

@@ -91,7 +91,7 @@ class Node:
 
     def campaign(self) -> None:
         """Start an election without waiting for the timeout."""
-        self.cluster._inbox.call(self.cluster._raft.skip_election_delay)
+        self.cluster._loop.call(lambda raft: raft.skip_election_delay())
 
     def lose_disk(self) -> None:
         """Delete the data directory of a stopped node."""
@@ -141,7 +141,7 @@ class Lab:
         nodes = self._unelected
         if any(not node.running or node.cluster.term for node in nodes):
             self._unelected = []
-        elif nodes and all(len(node.cluster._raft.peers) == len(nodes) - 1 for node in nodes):
+        elif nodes and all(node.cluster._loop.call(lambda raft: len(raft.peers)) == len(nodes) - 1 for node in nodes):
             self._unelected = []
             random.choice(nodes).campaign()
 
