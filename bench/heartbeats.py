@@ -38,6 +38,7 @@ from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.raft.core import Raft
 from kingbus_node.raft.messages import Message
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
@@ -79,7 +80,9 @@ class Observer:
         )
         self.cluster = Cluster(self._log, "observer", options)
         self._times: list[float] = []
-        raft = self.cluster._raft
+        self.cluster._loop.call(self._record_messages)
+
+    def _record_messages(self, raft: Raft) -> None:
         step = raft.step
 
         def recording(peer: str, message: Message, now: float) -> None:
@@ -90,7 +93,7 @@ class Observer:
 
     def measure(self, seconds: float) -> Delays:
         """Record heartbeat delays for `seconds`. Nothing is written meanwhile, so every message is a heartbeat."""
-        interval = self.cluster._raft.settings.heartbeat_interval
+        interval = self.cluster._loop.call(lambda raft: raft.settings.heartbeat_interval)
         self._times.clear()
         threading.Event().wait(seconds)
         times = list(self._times)

@@ -8,6 +8,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -16,9 +17,11 @@ from unit.store.samples import Source
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.loop import Loop
+from kingbus_node.cluster.status import RaftStatus
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import NewLink
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import DivergedError, OutdatedLogError
 from kingbus_node.store.catalogue import Catalogue, FileInfo
 from kingbus_node.store.log import Log
@@ -124,3 +127,30 @@ def test_transfer_to_the_leader_succeeds_and_changes_nothing(cluster: Cluster) -
     for name in (cluster.name, cluster.address):
         assert cluster.transfer(name, time.monotonic() + 30) == cluster.name
     assert cluster.leader_term() is term
+
+
+def test_commits_publish_no_new_status(cluster: Cluster) -> None:
+    source, leader_term, status = Source(), cluster.leader_term(), cluster._terms.status
+    for entry in (source.flavor(), source.file()):
+        assert leader_term.wait_committed(leader_term.propose([entry]), time.monotonic() + 30)
+    assert cluster._terms.status is status
+    assert status == cluster._loop.call(RaftStatus.of)
+
+
+def test_other_threads_see_a_request_only_when_it_is_complete(cluster: Cluster) -> None:
+    halfway, resume = threading.Event(), threading.Event()
+    before = cluster.cluster_id
+
+    def change_id(raft: Raft) -> None:
+        raft.data_dir.set_cluster_id("halfway")
+        halfway.set()
+        assert resume.wait(30)
+        raft.data_dir.set_cluster_id("complete")
+
+    with ThreadPoolExecutor(1) as pool:
+        request = pool.submit(cluster._loop.call, change_id)
+        assert halfway.wait(30)
+        meanwhile = cluster.cluster_id
+        resume.set()
+        request.result(30)
+    assert (meanwhile, cluster.cluster_id) == (before, "complete")
