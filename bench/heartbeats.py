@@ -154,7 +154,7 @@ def readers(port: int, count: int, *, greedy: bool) -> Iterator[None]:
     """Run `count` readers and one stalled reader in another process. With `greedy` they read the whole log repeatedly;
     otherwise they wait for new events.
     """
-    flags = ["--greedy"] * greedy
+    flags = ["--greedy"] if greedy else []
     command = [sys.executable, "-m", "bench.heartbeats", "--read", str(port), str(count), *flags]
     env = {**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{TESTS}"}
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env) as process:

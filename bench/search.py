@@ -133,7 +133,8 @@ class _Copies:
             step = len(events) if sum(event[4] == EventType.GTID for event in events) > 1 else _FRAGMENT
             for at in range(0, len(events), step):
                 part = events[at : at + step]
-                entry = _entry(part, Flag.FIRST * (at == 0) | Flag.LAST * (at + step >= len(events)), position)
+                flags = (Flag.FIRST if at == 0 else 0) | (Flag.LAST if at + step >= len(events) else 0)
+                entry = _entry(part, flags, position)
                 starts = zip((entry.packets + EVENT_AT).tolist(), part, strict=True)
                 gtids = [(start, event) for start, event in starts if event[4] == EventType.GTID]
                 entry.transaction_count = max(1, len(gtids)) if entry.flags & Flag.LAST else 0

@@ -81,7 +81,8 @@ class Load:
     user: str = REPLICATION_USER
 
     def __str__(self) -> str:
-        return f"{self.request.mode}, {self.readers} reader{'s' * (self.readers > 1)}{', TLS' * self.tls}"
+        readers = f"{self.readers} readers" if self.readers > 1 else f"{self.readers} reader"
+        return f"{self.request.mode}, {readers}{', TLS' if self.tls else ''}"
 
 
 @dataclass(frozen=True, slots=True, order=True)

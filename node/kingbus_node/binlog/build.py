@@ -40,7 +40,7 @@ def make_event(
     flags: int = 0,
 ) -> bytes:
     """Build an event. `log_pos` is taken modulo 2**32, as servers do. Raises ValueError if the event is too long."""
-    size = HEADER_LENGTH + len(body) + CHECKSUM_LENGTH * checksum
+    size = HEADER_LENGTH + len(body) + (CHECKSUM_LENGTH if checksum else 0)
     if size > MAX_EVENT:
         raise ValueError(f"expected an event of at most {MAX_EVENT} bytes, found {size}")
     event = EVENT_HEADER.pack(timestamp, event_type, server_id, size, log_pos & 0xFFFFFFFF, flags) + bytes(body)

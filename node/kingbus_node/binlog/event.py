@@ -74,7 +74,7 @@ def _split_event(event: Buffer, checksum: bool, *types: EventType) -> tuple[Even
         raise BinlogError(f"expected an event of type {expected}, found {type_name(header.type)}", 4)
     if header.size != len(event):
         raise BinlogError(f"expected an event of {len(event)} bytes, found size field {header.size}", 9)
-    end = len(event) - CHECKSUM_LENGTH * checksum
+    end = len(event) - (CHECKSUM_LENGTH if checksum else 0)
     if end < HEADER_LENGTH:
         raise BinlogError(f"expected a checksum after the header, found an event of {len(event)} bytes", HEADER_LENGTH)
     return header, _Body(memoryview(event)[:end], types[0].name)
@@ -244,7 +244,7 @@ def gtid_text(event: Buffer, checksum: bool) -> str | None:
     """Return the GTID of either flavour's GTID event as text, or None if it is anonymous."""
     if event[4] == EventType.MARIADB_GTID:
         return str(MariadbGtidEvent.parse(event, checksum).gtid)
-    uuid, number, tag = mysql_gtid(bytes(event), CHECKSUM_LENGTH * checksum)
+    uuid, number, tag = mysql_gtid(bytes(event), CHECKSUM_LENGTH if checksum else 0)
     return ":".join(filter(None, (format_uuid(uuid), tag, str(number)))) if number else None
 
 

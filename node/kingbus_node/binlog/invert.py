@@ -95,7 +95,7 @@ class RowChange(NamedTuple):
 def read_changes(table: MappedTable, event: bytes, flavor: Flavor) -> Iterator[RowChange]:
     """Yield the changes of a row event, in order. Also raises PartialJsonError."""
     flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")
-    hides = not flags & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_LOGGED * (flavor is Flavor.MYSQL))
+    hides = not flags & (_NO_FOREIGN_KEY_CHECKS | (_CASCADES_LOGGED if flavor is Flavor.MYSQL else 0))
     for number, row in enumerate(read_rows(table.map, Reader([event]), MAX_EVENT)):
         if number == 0:  # all rows of an event have the same columns
             first, *others = ({cell.column for cell in cells} for cells in row if cells is not None)
@@ -132,7 +132,7 @@ def _joined(changes: Iterable[RowChange], size: int) -> Iterator[bytes]:
 
 
 def _table_map(table: MappedTable, flavor: Flavor, checksum: bool) -> bytes:
-    flags = _EXACT_BIT_LENGTHS | _HAS_TRIGGERS * (flavor is Flavor.MARIADB)
+    flags = _EXACT_BIT_LENGTHS | (_HAS_TRIGGERS if flavor is Flavor.MARIADB else 0)
     body = _TABLE_NUMBER + flags.to_bytes(2, "little") + table.definition
     return make_event(_E.TABLE_MAP, body, server_id=1, checksum=checksum)
 

@@ -165,14 +165,15 @@ def _members(column: Column, number: int) -> Value:
 def _decimal(data: bytes, precision: int, scale: int) -> str:
     """Decode groups of nine digits, big endian. The first bit is inverted, and all bits if the number is negative."""
     negative = not data[0] & 0x80
-    groups = Reader([bytes(byte ^ 0xFF * negative for byte in (data[0] ^ 0x80, *data[1:]))])
+    mask = 0xFF if negative else 0
+    groups = Reader([bytes(byte ^ mask for byte in (data[0] ^ 0x80, *data[1:]))])
 
     def digits(*counts: int) -> str:
         return "".join(f"{int.from_bytes(groups.read(DECIMAL_BYTES[n]), 'big'):0{n}}" for n in counts if n)
 
     whole = digits((precision - scale) % 9, *[9] * ((precision - scale) // 9)).lstrip("0") or "0"
     fraction = digits(*[9] * (scale // 9), scale % 9)
-    return "-" * negative + whole + (f".{fraction}" if scale else "")
+    return ("-" if negative else "") + whole + (f".{fraction}" if scale else "")
 
 
 def _temporal(column: Column, data: bytes) -> str:
@@ -187,7 +188,7 @@ def _temporal(column: Column, data: bytes) -> str:
         return f"{d[:4]}-{d[4:6]}-{d[6:8]} {d[8:10]}:{d[10:12]}:{d[12:]}"
     if kind is _T.TIME:
         number = int.from_bytes(data, "little", signed=True)
-        return f"{'-' * (number < 0)}{abs(number) // 10000:02}:{abs(number) // 100 % 100:02}:{abs(number) % 100:02}"
+        return f"{_sign(number)}{abs(number) // 10000:02}:{abs(number) // 100 % 100:02}:{abs(number) % 100:02}"
     # The current formats are big endian, and end with one byte for every two digits of the fraction.
     width = (column.scale + 1) // 2
     number = int.from_bytes(data, "big") - (0 if kind is _T.TIMESTAMP2 else 1 << 8 * len(data) - 1)
@@ -195,7 +196,7 @@ def _temporal(column: Column, data: bytes) -> str:
     fraction = f".{part:0{2 * width}}"[: 1 + column.scale] if width else ""
     if kind is _T.TIMESTAMP2:
         return _timestamp(whole) + fraction
-    return (_datetime(whole) if kind is _T.DATETIME2 else "-" * (number < 0) + _time(whole)) + fraction
+    return (_datetime(whole) if kind is _T.DATETIME2 else _sign(number) + _time(whole)) + fraction
 
 
 def _timestamp(seconds: int) -> str:
@@ -205,6 +206,10 @@ def _timestamp(seconds: int) -> str:
 def _datetime(packed: int) -> str:
     year, month = divmod(packed >> 22, 13)
     return f"{year:04}-{month:02}-{packed >> 17 & 31:02} {_time(packed & 0x1FFFF)}"
+
+
+def _sign(number: int) -> str:
+    return "-" if number < 0 else ""
 
 
 def _time(packed: int) -> str:
@@ -255,7 +260,7 @@ class _JsonDocument:
     def _container(self, start: int, width: int, *, has_keys: bool) -> Value:
         """Decode: the count, the size, an (offset, u16 length) for each key, and a (type, offset) for each value."""
         count, keys = self._integer(start, width), start + 2 * width
-        entries = keys + count * (width + 2) * has_keys
+        entries = keys + count * (width + 2) if has_keys else keys
         values = []
         for at in range(entries, entries + count * (1 + width), 1 + width):
             kind = self._data[at]
@@ -292,7 +297,7 @@ def _json_opaque(kind: int, data: bytes) -> str:
     whole, microseconds = divmod(abs(number), 1 << 24)
     if kind == _T.DATE:
         return _datetime(whole)[:10]
-    return f"{'-' * (number < 0) + _time(whole) if kind == _T.TIME else _datetime(whole)}.{microseconds:06}"
+    return f"{_sign(number) + _time(whole) if kind == _T.TIME else _datetime(whole)}.{microseconds:06}"
 
 
 def json_text(data: bytes) -> str:
@@ -336,4 +341,4 @@ def _printed_double(number: float) -> str:
     digits = Decimal(repr(number)).normalize()
     if digits.adjusted() < -15 or (digits.adjusted() >= 15 and number.is_integer()):
         return f"{digits:e}".replace("+", "")
-    return f"{digits:f}" + ".0" * number.is_integer()
+    return f"{digits:f}.0" if number.is_integer() else f"{digits:f}"

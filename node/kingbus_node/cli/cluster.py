@@ -65,7 +65,8 @@ def init(
         body |= {"from_archive": True, "archive": archive}
     client.refuse_if_cluster_exists()
     client.use_first_node()
-    path, shown = "/v1/init" + "?progress=true" * from_archive, ""
+    path = "/v1/init?progress=true" if from_archive else "/v1/init"
+    shown = ""
     while field(response := client.send("POST", path, body, COMMAND_TIMEOUT), "fetching"):
         if not shown:
             click.echo("The node is reading the archive. It continues if you interrupt this command.", err=True)

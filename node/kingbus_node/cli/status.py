@@ -155,7 +155,7 @@ def report(response: object) -> Report:
             **({"Not in effect": overruled} if overruled else {}),
             "Received": f"{field(source, 'file')}:{text(field(source, 'position'))}" if field(source, "file") else "-",
             **_gtid_rows(field(response, "gtid")),
-            "Storage": f"{size(field(storage, 'bytes'))} in {text(segments)} segment{'s' * (segments != 1)}, "
+            "Storage": f"{size(field(storage, 'bytes'))} in {text(segments)} segment{'' if segments == 1 else 's'}, "
             f"oldest {_age(field(storage, 'oldest'))}, {size(field(storage, 'free_bytes'))} free"
             + (f", {text(field(storage, 'damaged'))} CORRUPT" if field(storage, "damaged") else ""),
         }
@@ -234,7 +234,7 @@ def _disconnected_rows(replicas: Sequence[object]) -> dict[str, str]:
     refused = [text(field(replica, "id")) for replica in replicas if field(replica, "error")]
     remedy = "fix the error, then restart replication there. For one that is gone, run `kingbus replicas forget`"
     errors = {"Refused": f"{', '.join(refused)}: {remedy}"} if refused else {}
-    count = f"{len(replicas)} replica{'s' * (len(replicas) > 1)}"
+    count = f"{len(replicas)} replica{'s' if len(replicas) > 1 else ''}"
     return {"Disconnected": f"{count}: see `kingbus replicas list --all`", **errors}
 
 

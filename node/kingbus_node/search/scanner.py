@@ -150,7 +150,7 @@ class Scanner:
             position = end_position(last, position + end) - end
             self._txn = _Transaction(last, position + start)
             if self._trailer is None:  # a run in the archive need not have the file's header
-                self._trailer = CHECKSUM_LENGTH * has_valid_crc(last)
+                self._trailer = CHECKSUM_LENGTH if has_valid_crc(last) else 0
                 self._flavor = Flavor.MARIADB if last[4] == _MARIADB_GTID else Flavor.MYSQL
             if first:
                 first = False
@@ -168,7 +168,8 @@ class Scanner:
         roles = self._roles[np.frombuffer(block.data, np.uint8)[starts + 4]]
         gtids = np.flatnonzero(roles == _GTID)
         if trailer is None:
-            trailer = CHECKSUM_LENGTH * any(has_valid_crc(block.data[starts[row] : ends[row]]) for row in gtids[:1])
+            has_checksum = any(has_valid_crc(block.data[starts[row] : ends[row]]) for row in gtids[:1])
+            trailer = CHECKSUM_LENGTH if has_checksum else 0
         statements = np.flatnonzero(roles == _STATEMENT)
         roles[statements[is_begin_or_commit(block.data, starts[statements], ends[statements] - trailer)]] = _SKIP
         tabled = np.flatnonzero((roles == _MAP) | (roles == _ROWS))

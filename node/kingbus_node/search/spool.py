@@ -60,7 +60,7 @@ class Spool:
                     yield from self._decode(TableMap.parse(definition, flavor), event)
                 else:
                     statement = Statement.read(event)
-                    yield {"statement": statement.text + "…" * statement.truncated}
+                    yield {"statement": f"{statement.text}…" if statement.truncated else statement.text}
             except BinlogError as error:
                 yield {"error": str(error)}
 

@@ -83,7 +83,7 @@ def size_of(event: Event) -> int:
 
 def content_of(event: Event, checksum: bool) -> Reader:
     """Return a reader of an event from its header up to its checksum. A large event can be read only once."""
-    size = size_of(event) - CHECKSUM_LENGTH * checksum
+    size = size_of(event) - (CHECKSUM_LENGTH if checksum else 0)
     return Reader([event[:size]] if isinstance(event, bytes) else event.reader.chunks(size))
 
 
@@ -106,7 +106,7 @@ def is_standalone(gtid: bytes) -> bool:
 
 def filler(like: Event, size: int, end: int, checksum: bool) -> Event:
     """Return an IGNORABLE event of `size` bytes that ends at position `end`, with the time and server of `like`."""
-    count = size - HEADER_LENGTH - CHECKSUM_LENGTH * checksum
+    count = size - HEADER_LENGTH - (CHECKSUM_LENGTH if checksum else 0)
     zeros = chain(repeat(bytes(min(count, CHUNK)), count // CHUNK), [bytes(count % CHUNK)])
     return _assemble(_header(like, _E.IGNORABLE, end, EventFlag.IGNORABLE), zeros, count, checksum)
 
@@ -143,7 +143,7 @@ def with_text(event: Event, text: str | bytes, flavor: Flavor, checksum: bool) -
         text = text.encode()
     head = _with_type(header, _E.QUERY) + QUERY_POST_HEADER.pack(thread, seconds, schema_length, error, len(variables))
     head += variables + content.read(schema_length + 1)
-    statement = text.ljust(size_of(event) - len(head) - CHECKSUM_LENGTH * checksum)
+    statement = text.ljust(size_of(event) - len(head) - (CHECKSUM_LENGTH if checksum else 0))
     return _assemble(head, [statement], len(statement), checksum)
 
 
@@ -181,7 +181,7 @@ def empty_transaction(
 def _begin(like: Event, at: int, padding: int, checksum: bool) -> Event:
     """Return a BEGIN at position `at`. Its padding is the name of a default database, which BEGIN does not use."""
     body = QUERY_POST_HEADER.pack(0, 0, padding, 0, 0) + b"_" * padding + b"\0BEGIN"
-    end = at + HEADER_LENGTH + len(body) + CHECKSUM_LENGTH * checksum
+    end = at + HEADER_LENGTH + len(body) + (CHECKSUM_LENGTH if checksum else 0)
     return _assemble(_header(like, _E.QUERY, end, EventFlag.SUPPRESS_USE), [body], len(body), checksum)
 
 
@@ -192,7 +192,7 @@ def payload_events(payload: Event, start: int, checksum: bool) -> Iterator[Place
     ends where the payload ends. BEGIN seems to start at `start`, because Debezium and canal subtract its size from its
     end. All others end at `start`.
     """
-    end, trailer = start + size_of(payload), CHECKSUM_LENGTH * checksum
+    end, trailer = start + size_of(payload), (CHECKSUM_LENGTH if checksum else 0)
     at = start
     events = each_event(unpack_payload(content_of(payload, checksum)))
     for number, (event, is_last) in enumerate(_with_last(events)):
@@ -203,7 +203,8 @@ def payload_events(payload: Event, start: int, checksum: bool) -> Iterator[Place
         log_pos = end if is_last else start + size if is_begin else start
         head = head[:13] + (log_pos & 0xFFFFFFFF).to_bytes(4, "little")
         yield (max(at, end - size) if is_last and number else at), _with_head(event, head, False, checksum)
-        at += size * is_begin
+        if is_begin:
+            at += size
 
 
 def _with_last(events: Iterable[Event]) -> Iterator[tuple[Event, bool]]:
@@ -233,7 +234,8 @@ def uncompressed(event: Event, checksum: bool) -> Event:
             head += content.read(2)
             head += content.read(max(0, int.from_bytes(head[-2:], "little") - 2))
         width = content.read(1)
-        width += content.read(2 * (width == b"\xfc"))  # a table has at most 4,096 columns
+        if width == b"\xfc":  # a table has at most 4,096 columns
+            width += content.read(2)
         images = 2 if kind in (_E.UPDATE_ROWS, _E.UPDATE_ROWS_V1) else 1
         head += width + content.read(images * ((Reader([width]).lenenc_int() + 7) // 8))
     length_field = content.read(1)
@@ -253,7 +255,7 @@ def _with_type(head: bytes, kind: EventType) -> bytes:
 
 def _with_head(event: Event, head: bytes, had_checksum: bool, checksum: bool) -> Event:
     """Return an event whose first bytes are replaced by `head`."""
-    end = size_of(event) - CHECKSUM_LENGTH * had_checksum
+    end = size_of(event) - (CHECKSUM_LENGTH if had_checksum else 0)
     if isinstance(event, bytes):
         return _assemble(head, [event[len(head) : end]], end - len(head), checksum)
     event.reader.skip(len(head))
@@ -262,7 +264,7 @@ def _with_head(event: Event, head: bytes, had_checksum: bool, checksum: bool) ->
 
 def _assemble(head: bytes, rest: Iterable[bytes], rest_size: int, checksum: bool) -> Event:
     """Return the event that `head` and `rest` make, with its size and checksum."""
-    size = len(head) + rest_size + CHECKSUM_LENGTH * checksum
+    size = len(head) + rest_size + (CHECKSUM_LENGTH if checksum else 0)
     if size > MAX_EVENT:
         raise BinlogError(f"expected an event of at most {MAX_EVENT} bytes, found {size}")
     head = head[:9] + size.to_bytes(4, "little") + head[13:]

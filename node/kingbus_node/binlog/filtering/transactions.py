@@ -178,7 +178,7 @@ def control_statement(event: Event, checksum: bool) -> re.Match[bytes] | None:
     if not isinstance(event, bytes) or event[4] != _QUERY or len(event) < _TEXT_AT:
         return None
     at = _TEXT_AT + event[HEADER_LENGTH + 8] + int.from_bytes(event[_TEXT_AT - 3 : _TEXT_AT - 1], "little")
-    return _CONTROL.fullmatch(event, at, len(event) - CHECKSUM_LENGTH * checksum)
+    return _CONTROL.fullmatch(event, at, len(event) - (CHECKSUM_LENGTH if checksum else 0))
 
 
 def _log_not_at_hand() -> Withheld:
@@ -308,7 +308,7 @@ class Rewriter:
             elif verdict == _REPLACE:
                 yield at, with_text(event, plan.texts[number], options.flavor, checksum)
             elif same_size or number < filled:
-                size = size_of(event) if same_size else HEADER_LENGTH + CHECKSUM_LENGTH * checksum
+                size = size_of(event) if same_size else HEADER_LENGTH + (CHECKSUM_LENGTH if checksum else 0)
                 yield at, filler(event, size, int.from_bytes(head_of(event)[13:17], "little"), checksum)
             else:
                 yield at, None

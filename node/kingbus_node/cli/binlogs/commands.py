@@ -77,7 +77,12 @@ def _binlogs_report(response: object) -> Report:
         ]
         for file in files
     ]
-    columns = ("file", "size", "closed", "from", "to", *["where"] * archived, *["at the source"] * switched, "gtids")
+    columns = ["file", "size", "closed", "from", "to"]
+    if archived:
+        columns.append("where")
+    if switched:
+        columns.append("at the source")
+    columns.append("gtids")
     narrow = [[*row[:-1], _UUID.sub(r"\1…", row[-1])] for row in rows]
     return Report().table(columns, rows, narrow=narrow)
 

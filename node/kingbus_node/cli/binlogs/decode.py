@@ -128,7 +128,7 @@ class _Decoder:
             found = FormatDescription.parse(event)
             self._checksum, self._flavor = found.checksum is ChecksumAlgorithm.CRC32, found.flavor
         info = describe(kind, event, self._checksum)
-        body = event[: len(event) - CHECKSUM_LENGTH * self._checksum]
+        body = event[: len(event) - (CHECKSUM_LENGTH if self._checksum else 0)]
         if kind == EventType.TABLE_MAP:
             self._definitions[body[TABLE_ID]] = body[DEFINITION_AT:]
         if kind not in ROW_EVENTS:

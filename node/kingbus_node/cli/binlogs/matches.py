@@ -72,7 +72,7 @@ class JsonPrinter:
             if self._spool:
                 self._out.write(', "changes": [')
                 for number, row in enumerate(self._spool.rows(change.kept)):
-                    self._out.write(f"{',' * bool(number)}\n    {as_json(row)}")
+                    self._out.write(f"{',' if number else ''}\n    {as_json(row)}")
                 self._out.write("\n  ]")
             self._out.write("}")
 
@@ -91,4 +91,4 @@ def _details(match: Match, change: Change) -> str:
     statement = " ".join((change.statement or "").split())
     if len(statement) > _STATEMENT_WIDTH:
         statement = statement[: _STATEMENT_WIDTH - 1] + "…"
-    return printable("; ".join(filter(None, ("XA PREPARE" * match.prepared, statement, change.note))))
+    return printable("; ".join(filter(None, ("XA PREPARE" if match.prepared else "", statement, change.note))))
