@@ -17,7 +17,7 @@ from kingbus_node.cli.output import printable
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
-    from kingbus_node.prepare.steps import Result
+    from kingbus_node.prepare.preparation import PrepareResult
 
 WORK_LEFT: Final = 3
 """The exit code if a server needs a restart, or another change that is left to the DBA."""
@@ -93,8 +93,8 @@ def prepare_source(
     with needs_node_extra():
         from kingbus_node.cli.provision import provisioning
         from kingbus_node.dbserver.dba.login import Login
-        from kingbus_node.prepare.steps import Request, prepare
-    request = Request(server, candidates, directory, mode, user, admin_user, kubernetes, gtids)
+        from kingbus_node.prepare.preparation import PrepareRequest, prepare
+    request = PrepareRequest(server, candidates, directory, mode, user, admin_user, kubernetes, gtids)
     with provisioning(server, dry_run=dry_run) as observer:
         result = prepare(request, Login.read(defaults_file), observer)
         left = list(_work_left(result))
@@ -104,8 +104,8 @@ def prepare_source(
         sys.exit(WORK_LEFT)
 
 
-def _work_left(result: Result) -> Iterator[str]:
-    from kingbus_node.prepare.server import option_file_lines
+def _work_left(result: PrepareResult) -> Iterator[str]:
+    from kingbus_node.prepare.server_plan import option_file_lines
 
     for server in result.servers:
         if server.option_lines:
@@ -123,7 +123,7 @@ def _work_left(result: Result) -> Iterator[str]:
         yield "Failover needs GTIDs, so no server and no file was changed. Run this command again once they are on."
 
 
-def _next_steps(result: Result, *, is_done: bool) -> Iterator[str]:
+def _next_steps(result: PrepareResult, *, is_done: bool) -> Iterator[str]:
     from kingbus_node.prepare import kubernetes
     from kingbus_node.prepare.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 

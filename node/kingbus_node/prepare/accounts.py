@@ -18,10 +18,11 @@ from pymysql.constants import ER
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
-from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.dbserver.facts.grants import Grants, read_grants
 from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
+from kingbus_node.prepare.server_plan import ServerPlan
 from kingbus_node.util.text_files import password_hint
 from kingbus_node.wire.auth import native_hash
 
@@ -34,7 +35,7 @@ _FENCED: Final = (3032, ER.NEW_ABORTING_CONNECTION)
 
 
 @dataclass(frozen=True, slots=True)
-class Account:
+class NodeAccount:
     """An account that the nodes use. `is_new`: its password was just generated, and is not in `file` yet."""
 
     user: str
@@ -60,53 +61,56 @@ def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
     return (secrets.choice(string.ascii_letters) + "".join(characters)).encode()  # a dash would look like an option
 
 
-def account_statements(
-    session: DbaSession, variables: Mapping[str, str], account: Account, *, failover: bool
-) -> list[str]:
-    """Return the statements that create the account or complete its privileges. Raises OperationError if it exists
-    with another password, or if the DBA's account could not run them.
+def plan_accounts(server: ServerPlan, accounts: Iterable[NodeAccount], *, failover: bool) -> dict[str, list[str]]:
+    """Return the statements that create the accounts or complete their privileges, by the user that needs any. Raises
+    OperationError if one exists with another password, or if the DBA's account could not run the statements.
     """
-    _refuse_anonymous_account(session, account)
-    host = _existing_host(session, account)
-    name = f"{quote(account.user)}@{quote(host or '%')}"
-    granted = frozenset() if host is None else read_grants(session.connection, name).global_privileges
-    missing = [one for one in dict.fromkeys(_privileges(session, account, failover=failover)) if one not in granted]
-    if "ALL PRIVILEGES" in granted:
-        return []
-    statements = []
-    if host is None:
-        if hint := password_hint(account.password):
-            raise OperationError(
-                f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one",
-                Reason.ACCOUNT,
-            )
-        identified = _identified_by(session, variables, account.password)
-        statements.append(f"CREATE USER {name} {identified} PASSWORD EXPIRE NEVER")
-    if missing:
-        statements.append(f"GRANT {', '.join(missing)} ON *.* TO {name}")
-    if account.manages and not session.is_mariadb and "SELECT" not in granted:
-        rows = () if host is None else session.connection.query(f"SHOW GRANTS FOR {name}")
-        if not any(str(grant).replace("`", "").startswith(f"GRANT {OPTIONAL_GRANT} ") for (grant,) in rows):
+    session = server.session
+    planned: dict[str, list[str]] = {}
+    to_grant: list[str] = []
+    for account in accounts:
+        _refuse_anonymous_account(session, account)
+        host = _existing_host(session, account)
+        name = f"{quote(account.user)}@{quote(host or '%')}"
+        if host is None:
+            grants, statements = Grants(granted=(), revoked=()), [_create_user(server, account, name)]
+        else:
+            grants, statements = read_grants(session, name), []
+        if missing := grants.missing(_privileges(server.dialect, account, failover=failover)):
+            statements.append(f"GRANT {', '.join(missing)} ON *.* TO {name}")
+            to_grant += missing
+        reads_performance_schema = account.manages and server.dialect.relies_on_performance_schema
+        if reads_performance_schema and not grants.has("SELECT", "performance_schema.*"):
             statements.append(f"GRANT {OPTIONAL_GRANT} TO {name}")
-    if statements:
-        _check_may_grant(session, missing)
-    return statements
+        if statements:
+            planned[account.user] = statements
+    if planned:
+        _check_may_grant(session, to_grant)
+    return planned
 
 
-def _privileges(session: DbaSession, account: Account, *, failover: bool) -> Iterator[str]:
+def _privileges(dialect: Dialect, account: NodeAccount, *, failover: bool) -> Iterator[str]:
     """Yield the account's global privileges, as SHOW GRANTS names them."""
     if account.reads:
         yield "REPLICATION SLAVE"
-        yield "BINLOG MONITOR" if session.is_mariadb and session.version >= (10, 5, 2) else "REPLICATION CLIENT"
+        yield dialect.binlog_monitor_privilege
         if failover:
-            yield session.dialect.fence_privilege
+            yield dialect.fence_privilege
     if account.manages:
-        yield from session.dialect.admin_privileges
+        yield from dialect.admin_privileges
 
 
-def _existing_host(session: DbaSession, account: Account) -> str | None:
+def _create_user(server: ServerPlan, account: NodeAccount, name: str) -> str:
+    if hint := password_hint(account.password):
+        raise OperationError(
+            f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one", Reason.ACCOUNT
+        )
+    return f"CREATE USER {name} {_identified_by(server, account.password)} PASSWORD EXPIRE NEVER"
+
+
+def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
     """Return the host part of the account, or None if it does not exist. Raises OperationError for another password."""
-    hosts = session.connection.query(f"SELECT Host FROM mysql.user WHERE User = {quote(account.user)}")
+    hosts = session.query(f"SELECT Host FROM mysql.user WHERE User = {quote(account.user)}")
     if not hosts:
         return None
     problem = f"{account.file} does not exist"
@@ -129,10 +133,10 @@ def _existing_host(session: DbaSession, account: Account) -> str | None:
     )
 
 
-def _refuse_anonymous_account(session: DbaSession, account: Account) -> None:
+def _refuse_anonymous_account(session: DbaSession, account: NodeAccount) -> None:
     """Refuse an account without a name for this machine, which the server would prefer to one for any host."""
     host = session.value("SELECT USER()").rpartition("@")[2]
-    users = session.connection.query(f"SELECT User FROM mysql.user WHERE Host = {quote(host)}")
+    users = session.query(f"SELECT User FROM mysql.user WHERE Host = {quote(host)}")
     if ("",) in users and (account.user,) not in users:
         raise OperationError(
             f"{session.address} has an anonymous account, which would keep {account.user} from logging in from this "
@@ -141,24 +145,25 @@ def _refuse_anonymous_account(session: DbaSession, account: Account) -> None:
         )
 
 
-def _identified_by(session: DbaSession, variables: Mapping[str, str], password: bytes) -> str:
+def _identified_by(server: ServerPlan, password: bytes) -> str:
     """Return the clause that sets a password. MariaDB often has no TLS, so it gets a hash unless it insists."""
+    variables, secret = server.variables, server.session.secret
     validates = any(name.startswith(_MARIADB_VALIDATORS) for name in variables)
-    if session.is_mariadb and not (validates and variables.get("strict_password_validation") == "ON"):
+    if server.dialect.takes_password_hash and not (validates and variables.get("strict_password_validation") == "ON"):
         digest = native_hash(password).hex().upper()
-        return f"IDENTIFIED BY PASSWORD {quote(session.secret(f'*{digest}', 'hash'))}"
-    return f"IDENTIFIED BY {quote(session.secret(password.decode(errors='surrogateescape')))}"
+        return f"IDENTIFIED BY PASSWORD {quote(secret(f'*{digest}', 'hash'))}"
+    return f"IDENTIFIED BY {quote(secret(password.decode(errors='surrogateescape')))}"
 
 
 def _check_may_grant(session: DbaSession, privileges: Iterable[str]) -> None:
-    held = read_grants(session.connection).global_privileges
-    lacking = [] if "ALL PRIVILEGES" in held else [name for name in ("CREATE USER", *privileges) if name not in held]
-    grants = (str(grant) for (grant,) in session.connection.query("SHOW GRANTS"))
-    if not any(" ON *.* TO " in grant and " WITH GRANT OPTION" in grant for grant in grants):
-        lacking.append("GRANT OPTION")
+    """Raise OperationError unless the DBA's account can create accounts with these privileges."""
+    held = session.grants
+    missing = held.missing(("CREATE USER", *privileges))
+    lacking = missing if held.may_grant else [*missing, "GRANT OPTION"]
     if lacking:
         raise OperationError(
             f"{session.login.user} lacks {', '.join(lacking)} on {session.address}, and so cannot create the accounts. "
-            "Use an account with all privileges",
+            "Use an account with all privileges, or run there with sql_log_bin = 0: "
+            f"{held.statement(missing or ['USAGE'])} WITH GRANT OPTION",
             Reason.PRIVILEGES,
         )

@@ -8,17 +8,21 @@ import uuid
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.facts.identity import STRIDE
+from kingbus_node.dbserver.facts.binlog_status import check_may_list_binlogs
+from kingbus_node.dbserver.facts.identity import STRIDE, ServerIdentity, read_identity
+from kingbus_node.dbserver.facts.sessions import read_registered_replicas
+from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.dbserver.managed.connect import connect_admin
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 _FIRST_CLUSTER_ID: Final = 100
+_PUBLIC_KEY: Final = "caching_sha2_password_rsa_public_key"
 _HEARTBEAT: Final = 30.0  # required by `check_and_register`, though no dump is started
 
 
@@ -32,22 +36,24 @@ def log_in(address: Address, settings: SourceSettings) -> Iterator[ServerConnect
         yield connection
 
 
-def used_server_ids(connection: ServerConnection) -> set[int]:
-    """Return the ids of a server and, if the account may list them, of its replicas. A cluster that reads from MariaDB
-    adds a multiple of `STRIDE` to its own.
+def registered_replicas(server: Queries) -> tuple[ServerIdentity, ...]:
+    """Return a server's replicas; none if the account may not list them."""
+    with contextlib.suppress(QueryError, Refused):
+        return read_registered_replicas(server)
+    return ()
+
+
+def used_server_ids(server: Queries) -> set[int]:
+    """Return the ids of a server and its `registered_replicas`. A cluster that reads from MariaDB adds a multiple of
+    `STRIDE` to its own.
     """
-    ids = {int(connection.query("SELECT @@GLOBAL.server_id")[0][0] or 0)}
-    for statement in ("SHOW REPLICAS", "SHOW SLAVE HOSTS"):
-        with contextlib.suppress(QueryError, Refused):
-            ids |= {int(row[0] or 0) for row in connection.query(statement)}
-            break
+    ids = {identity.server_id for identity in (read_identity(server), *registered_replicas(server))}
     return ids | {number % STRIDE for number in ids}
 
 
-def public_key(connection: ServerConnection) -> str:
+def public_key(server: Queries) -> str:
     """Return the key with which the nodes authenticate a server, as PEM; '' for MariaDB and MySQL 5.7."""
-    rows = connection.query("SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key'")
-    return (rows[0][1] or "") if rows else ""
+    return read_status(server, [_PUBLIC_KEY]).get(_PUBLIC_KEY, "")
 
 
 def cluster_server_ids(taken: Collection[int]) -> tuple[int, int]:
@@ -63,12 +69,7 @@ def check_source(connection: ServerConnection, settings: SourceSettings) -> Sour
     info = check_and_register(
         connection, settings, ReplicaIdentity(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None
     )
-    # These need REPLICATION CLIENT, which MariaDB calls BINLOG MONITOR.
-    if info.flavor is Flavor.MYSQL:
-        connection.query("SHOW BINARY LOGS")
-    else:  # MariaDB blocks statements about existing binlogs while its commits wait for a semi-sync replica
-        with contextlib.suppress(QueryError):
-            connection.query("SHOW BINLOG EVENTS IN 'no such file'")
+    check_may_list_binlogs(connection)
     return info
 
 

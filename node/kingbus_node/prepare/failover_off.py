@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus_node.dbserver.dba.session import variable_name
 from kingbus_node.dbserver.dba.settings import literal
+from kingbus_node.dbserver.facts.variables import read_persisted
 from kingbus_node.dbserver.init_connect import UNFENCED_SQL
-from kingbus_node.prepare.server import Server
+from kingbus_node.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
 
 _TUNED: Final = ("innodb_flush_log_at_trx_commit", "sync_binlog", "slave_net_timeout")
@@ -24,18 +24,18 @@ def file_name(address: Address) -> str:
     return "failover-off-" + re.sub(r"[^\w.-]", "_", f"{address.host}-{address.port}") + ".sql"
 
 
-def script(server: Server) -> bytes:
+def script(server: ServerPlan) -> bytes:
     """Return the script for a server whose settings are planned, but not changed yet. Raises ServerError."""
     header = f"-- The settings of {server.address} before failover. See docs/failover.md#turn-failover-off.\n"
     return (header + "".join(f"{statement};\n" for statement in _statements(server))).encode()
 
 
-def _statements(server: Server) -> Iterator[str]:
-    variables, persisted = server.variables, server.persisted()
+def _statements(server: ServerPlan) -> Iterator[str]:
+    variables, persisted = server.variables, read_persisted(server.session)
     yield "SET SESSION sql_mode = ''"
     yield from _semi_sync_statements(server)
     to_persist: list[str] = [name for name in _TUNED if name in server.persist]
-    if not server.session.is_mariadb:
+    if server.dialect.has_set_persist:
         to_persist.append("replica_net_timeout")  # `replicas add` and `rejoin` lower it later
     for name in (*to_persist, *(name for name in _TUNED if name in server.option_lines)):
         yield f"SET GLOBAL {name} = {literal(name, variables[name])}"
@@ -46,19 +46,16 @@ def _statements(server: Server) -> Iterator[str]:
             yield f"RESET PERSIST IF EXISTS {name}"
     if variables["event_scheduler"] == "ON":  # on the source, it is still as the DBA last set it
         yield f"SET GLOBAL event_scheduler = IF({_IS_WRITABLE}, @@GLOBAL.event_scheduler, 'ON')"
-    if server.session.is_mariadb:
-        yield f"SET GLOBAL init_connect = {UNFENCED_SQL}"
-    else:
+    if server.dialect.has_offline_mode:
         yield "RESET PERSIST IF EXISTS offline_mode"
         yield "SET GLOBAL offline_mode = OFF"
+    else:
+        yield f"SET GLOBAL init_connect = {UNFENCED_SQL}"
 
 
-def _semi_sync_statements(server: Server) -> Iterator[str]:
+def _semi_sync_statements(server: ServerPlan) -> Iterator[str]:
     variables = server.variables
-    *options, enabled = (
-        variable_name(variables, name) if server.has_semi_sync else name
-        for name in server.session.dialect.semi_sync_settings
-    )
+    *options, enabled = map(variables.own_name, server.dialect.semi_sync_settings)
     yield f"SET GLOBAL {enabled} = OFF"  # in any case: a commit that is waiting would keep its endless timeout
     for name in options:
         yield f"SET GLOBAL {name} = {literal(name, variables[name]) if name in variables else 'DEFAULT'}"

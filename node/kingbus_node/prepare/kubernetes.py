@@ -11,7 +11,7 @@ from typing import Final
 import yaml
 
 from kingbus_node.config.loader import ConfigError, read_document
-from kingbus_node.prepare.accounts import Account
+from kingbus_node.prepare.accounts import NodeAccount
 from kingbus_node.prepare.files import MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER, ClusterFiles, Document, to_yaml
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.text_files import decode_password
@@ -25,7 +25,7 @@ def has_manifests(directory: Path) -> bool:
     return (directory / MANIFESTS / _CLUSTER).exists()
 
 
-def add_manifests(files: ClusterFiles, name: str | None, reader: Account, admin: Account | None) -> None:
+def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, admin: NodeAccount | None) -> None:
     """Add the manifests to the changes of `files`. An existing BinlogCluster keeps its other fields, and gives the
     name. Raises ConfigError and OSError.
     """
@@ -106,7 +106,7 @@ def _endpoints(addresses: Iterable[Address]) -> list[Document]:
     return [{"host": address.host, "port": address.port} for address in addresses]
 
 
-def _login(account: Account) -> dict[str, bytes]:
+def _login(account: NodeAccount) -> dict[str, bytes]:
     return {"username": account.user.encode(), "password": account.password}
 
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.retention.connected_replicas import RequiredIndexes
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader, resumable_readers
 from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
-from kingbus_node.serve.filtered_replicas import replica_id
 from kingbus_node.serve.replica_history import ReplicaHistory
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.log import Log

@@ -19,7 +19,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.prepare import steps
+from kingbus_node.prepare import preparation
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
 CONFIGURATION = Path("cluster/kingbus.yaml")
@@ -127,7 +127,7 @@ def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatc
         raise OperationError("a transaction did not end")
 
     with monkeypatch.context() as patch:
-        patch.setattr(steps, "enable_gtids", time_out)
+        patch.setattr(preparation, "enable_gtids", time_out)
         prepare(source, candidate, codes=(1,))
     manifest = Path("cluster/kubernetes/binlogcluster.yaml")
     assert (load(CONFIGURATION, {}).source.failover.mode, "failover" in manifest.read_text()) == ("off", False)

@@ -20,7 +20,7 @@ from kingbus_node.cli.prepare import WORK_LEFT
 from kingbus_node.config.loader import load
 from kingbus_node.dbserver.client.auth_plugins import pinned_keys
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.managed.status import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
@@ -266,6 +266,20 @@ def test_refusals_change_nothing(mariadbs):
     before = files()
     assert "choose another directory" in prepare(candidate, code=1).output
     assert files() == before
+
+
+def test_refusal_names_the_privileges_for_both_accounts_as_a_grant(mariadbs):
+    source, candidate = mariadbs
+    for server in mariadbs:
+        server.sql("SET sql_log_bin = 0", "CREATE USER limited", "GRANT ALL ON *.* TO limited")
+        server.sql("SET sql_log_bin = 0", "REVOKE REPLICATION SLAVE, SET USER ON *.* FROM limited")
+    Path("limited.cnf").write_text("[client]\nuser = limited\n")
+    options = "--defaults-file limited.cnf --dry-run"
+    grant = prepare(source, candidate, options=options, code=1).output.rpartition("sql_log_bin = 0: ")[2].strip()
+    assert grant == "GRANT REPLICATION SLAVE, SET USER ON *.* TO `limited`@`%` WITH GRANT OPTION"
+    for server in mariadbs:
+        server.sql("SET sql_log_bin = 0", grant)
+    assert "CREATE USER 'kingbus_admin'" in prepare(source, candidate, options=options, code=WORK_LEFT).output
 
 
 def test_setup_takes_the_result_and_later_changes_reach_every_host(mariadbs):

@@ -8,22 +8,26 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, get_args
 
 from kingbus_node.config.schema import TlsMode
 from kingbus_node.dbserver.client.connection import read_password, read_user
+from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import change, run_while_read_only
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.init_connect import own_statements
-from kingbus_node.prepare import check, failover_off, kubernetes, semi_sync
-from kingbus_node.prepare.accounts import Account, account_statements, generate_password
+from kingbus_node.prepare import check, failover_off, foreign_semi_sync, kubernetes
+from kingbus_node.prepare.accounts import NodeAccount, generate_password, plan_accounts
 from kingbus_node.prepare.candidates import refuse_unrelated
 from kingbus_node.prepare.files import (
     CONFIGURATION,
@@ -38,8 +42,8 @@ from kingbus_node.prepare.files import (
     read_certificates,
     replicas_account,
 )
-from kingbus_node.prepare.gtids import WITHOUT_GTIDS, enable_gtids, plan_gtids
-from kingbus_node.prepare.server import Server
+from kingbus_node.prepare.gtid_mode import WITHOUT_GTIDS, enable_gtids, plan_gtids
+from kingbus_node.prepare.server_plan import ServerPlan
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
 
@@ -52,7 +56,7 @@ _DEFAULT_SERVER_ID: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class PrepareRequest:
     """The command's arguments. None means what the directory already has, or else the default."""
 
     source: Address
@@ -66,17 +70,17 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class PrepareResult:
     """The servers with the work that is left on each, the source first, and what the candidates need next."""
 
     files: ClusterFiles
-    servers: Sequence[Server]
+    servers: Sequence[ServerPlan]
     empty: Sequence[Address]  # candidates to fill
     direct: Sequence[Address]  # candidates that replicate from the source instead of the cluster
     awaits_gtids: bool = False  # nothing was changed, because failover needs the DBA to turn them on first
 
 
-def prepare(request: Request, login: Login, observer: Observer) -> Result:
+def prepare(request: PrepareRequest, login: Login, observer: Observer) -> PrepareResult:
     """Prepare the servers, and write the cluster's files. Raises OperationError, ConfigError and OSError."""
     files = ClusterFiles(request.directory)
     with contextlib.ExitStack() as stack:
@@ -84,11 +88,13 @@ def prepare(request: Request, login: Login, observer: Observer) -> Result:
         for address in (request.source, *request.candidates):
             with _on(address):
                 with first_login():
-                    session = stack.enter_context(contextlib.closing(DbaSession(login, address, observer)))
+                    session = stack.enter_context(
+                        contextlib.closing(DbaSession(login, address, observer, job=Job.PREPARE))
+                    )
                 if session.value(f"SELECT GET_LOCK('{mark}', 0)") != "1":
                     raise OperationError(f"{address} is a server that was already named. Name each once", Reason.IN_USE)
                 session.lock(name=_LOCK)
-                servers.append(Server(session))
+                servers.append(ServerPlan(session))
         with _on(request.source):
             return _Preparation(request, files, servers, observer).run()
 
@@ -103,12 +109,14 @@ def _on(address: Address) -> Iterator[None]:
 
 
 class _Preparation:
-    def __init__(self, request: Request, files: ClusterFiles, servers: Sequence[Server], observer: Observer) -> None:
+    def __init__(
+        self, request: PrepareRequest, files: ClusterFiles, servers: Sequence[ServerPlan], observer: Observer
+    ) -> None:
         self._request, self._files, self._servers, self._observer = request, files, servers, observer
         self._source, *self._candidates = servers
-        self._taken = {number for server in servers for number in check.used_server_ids(server.session.connection)}
+        self._taken = {number for server in servers for number in check.used_server_ids(server.session)}
 
-    def run(self) -> Result:
+    def run(self) -> PrepareResult:
         request, files, source = self._request, self._files, self._source
         is_new = not files.exists
         listed = () if is_new else files.config.source.servers
@@ -120,17 +128,16 @@ class _Preparation:
             with _on(server.address):
                 refuse_unrelated(server, source, is_listed=server.address in listed)
         self._plan_semi_sync(reader, admin, is_new=is_new)
-        empty = [server for server in self._candidates if not server.channels and server.session.is_empty()]
+        empty = [server for server in self._candidates if not server.channels and is_empty(server.session)]
         self._plan_settings(admin, empty)
         needs_gtids = request.gtids or admin is not None
         without_gtids = plan_gtids(source, self._candidates, reader.user) if needs_gtids else []
-        lacks_gtids = source.variables.get("gtid_mode", "ON") != "ON"
-        if lacks_gtids and not needs_gtids:
+        if source.lacks_gtids and not needs_gtids:
             self._observer.note(WITHOUT_GTIDS)
-        if lacks_gtids and admin is not None and not without_gtids:
-            return Result(files, self._servers, (), (), awaits_gtids=True)
+        if source.lacks_gtids and admin is not None and not without_gtids:
+            return PrepareResult(files, self._servers, (), (), awaits_gtids=True)
         self._check_source(reader)
-        account_steps = [self._plan_account_steps(server, reader, admin) for server in self._servers]
+        account_statements = [self._plan_account_statements(server, reader, admin) for server in self._servers]
         self._plan_keys()
         if request.kubernetes or kubernetes.has_manifests(files.directory):
             kubernetes.add_manifests(files, request.kubernetes, reader, admin)
@@ -138,28 +145,23 @@ class _Preparation:
             self._plan_failover_off(admin)
             self._compare_init_connect()
 
-        writes = bool(files.changes) and not self._observer.dry_run
-        holds_failover = lacks_gtids and admin is not None
+        holds_failover = source.lacks_gtids and admin is not None
         if files.changes:
             self._observer.step(f"Write {', '.join(map(str, files.changes))}")
-        if writes and holds_failover:
-            files.write_without_failover()
-        elif writes:
-            files.write()
-        for server, steps in zip(self._servers, account_steps, strict=True):
+            self._write(files.write_without_failover if holds_failover else files.write)
+        for server, statements in zip(self._servers, account_statements, strict=True):
             with _on(server.address):
-                self._change(server, steps, failover=admin is not None)
+                self._change(server, statements, failover=admin is not None)
         if without_gtids:
             self._observer.step(f"Turn GTIDs on at {', '.join(str(server.address) for server in without_gtids)}")
             enable_gtids(source, without_gtids)
-        if writes and holds_failover:
-            files.write()
-        if not self._observer.dry_run:
-            for server in self._servers:
-                with _on(server.address):
-                    self._check(server, reader, admin)
+        if files.changes and holds_failover:
+            self._write(files.write)
+        for server in self._servers:
+            with _on(server.address):
+                server.session.after_changes(partial(self._check, server, reader, admin))
         direct = [server.address for server in self._candidates if server.replicates_from(source)]
-        return Result(files, self._servers, [server.address for server in empty], direct)
+        return PrepareResult(files, self._servers, [server.address for server in empty], direct)
 
     # Plans, which change nothing
 
@@ -169,7 +171,7 @@ class _Preparation:
             reading, serving = check.cluster_server_ids(self._taken)
             source: Document = {"endpoints": [str(request.source)], "user": request.user or USER}
             source |= {"password_file": SOURCE_PASSWORD, "server_id": reading}
-            if self._source.variables.get("gtid_mode", "ON") != "ON":
+            if self._source.lacks_gtids:
                 source["start"] = "current"  # once GTIDs are turned on, it will not send its older binlogs
             serve = {"listen": _TRIAL_LISTEN, "server_id": serving}
             files.create({"node": {"name": "node-1", "data_dir": TRIAL_DATA}, "serve": serve, "source": source})
@@ -207,7 +209,7 @@ class _Preparation:
         """Make a new cluster as strict about TLS as the DBA's login. The DBA's client certificate is not the nodes'."""
         files, tls, modes = self._files, self._source.session.login.tls, get_args(TlsMode)
         # A node that only verifies the CA does not send its password for caching_sha2_password.
-        needs_key = tls.mode == "verify-ca" and bool(check.public_key(self._source.session.connection))
+        needs_key = tls.mode == "verify-ca" and bool(check.public_key(self._source.session))
         mode = "required" if needs_key else tls.mode
         if modes.index(mode) <= modes.index(files.config.source.tls.mode):
             return
@@ -228,7 +230,7 @@ class _Preparation:
                 "verify certificates, they need verify-identity: see docs/configuration.md#authenticating-the-source."
             )
 
-    def _plan_accounts(self) -> tuple[Account, Account | None]:
+    def _plan_accounts(self) -> tuple[NodeAccount, NodeAccount | None]:
         """Return the account that reads the binlog, and with failover the one that manages servers: maybe the same."""
         settings, files = self._files.config.source, self._files
         failover = settings.failover
@@ -253,49 +255,51 @@ class _Preparation:
                 raise OperationError(f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used")
         return reader, admin
 
-    def _account(self, user: str, file: Path | None, *, reads: bool, manages: bool) -> Account:
+    def _account(self, user: str, file: Path | None, *, reads: bool, manages: bool) -> NodeAccount:
         if file is None:
             raise OperationError(f"{self._files.home / CONFIGURATION} names no password file for {user}. Add one")
         is_new = not file.exists()
         password = generate_password(server.variables for server in self._servers) if is_new else read_password(file)
         self._files.add(file, password)
-        return Account(user, password, self._files.shown(file), is_new, reads, manages)
+        return NodeAccount(user, password, self._files.shown(file), is_new, reads, manages)
 
     def _refuse_unsuitable(self, *, failover: bool) -> None:
-        source = self._source.session
-        for session in (server.session for server in self._servers):
-            oldest = session.dialect.oldest_managed
-            problem = ""
-            if session.flavor is not source.flavor:
+        source = self._source
+        for server in self._servers:
+            dialect, problem = server.dialect, ""
+            if dialect.flavor is not source.dialect.flavor:
                 problem = (
-                    f"is {session.flavor}, and {source.address} is {source.flavor}: they cannot replace each other"
+                    f"is {dialect.flavor}, and {source.address} is {source.dialect.flavor}: they cannot replace each "
+                    "other"
                 )
-            elif failover and session.version < oldest:
-                problem = f"is too old for failover: upgrade it to {'.'.join(map(str, oldest))} or newer"
-            elif session.is_mariadb and self._request.mode == "automatic":
+            elif failover and not dialect.can_be_managed:
+                problem = (
+                    f"is too old for failover: upgrade it to {'.'.join(map(str, dialect.oldest_managed))} or newer"
+                )
+            elif dialect.is_mariadb and self._request.mode == "automatic":
                 problem = "is MariaDB, and automatic failover needs MySQL. Use --failover manual"
             if problem:
-                raise OperationError(f"{session.address} {problem}", Reason.SETTINGS)
+                raise OperationError(f"{server.address} {problem}", Reason.SETTINGS)
 
-    def _plan_semi_sync(self, reader: Account, admin: Account | None, *, is_new: bool) -> None:
+    def _plan_semi_sync(self, reader: NodeAccount, admin: NodeAccount | None, *, is_new: bool) -> None:
         source, user = self._source, None if is_new else reader.user
         if admin is not None:
             if not source.is_managed(admin.user):
-                semi_sync.refuse_takeover(source, self._candidates, user)
-        elif semi_sync.is_on(source):
-            has_others = semi_sync.is_served_by_others(source, user)
+                foreign_semi_sync.refuse_takeover(source, self._candidates, user)
+        elif foreign_semi_sync.is_on(source):
+            has_others = foreign_semi_sync.is_served_by_others(source, user)
             if has_others and is_new:  # the nodes may first connect while those replicas are away
                 self._files.change_source(lambda settings: settings.update(semi_sync=False))
-            self._observer.note(semi_sync.describe(source, self._files.config.source, has_others=has_others))
+            self._observer.note(foreign_semi_sync.describe(source, self._files.config.source, has_others=has_others))
 
-    def _check_source(self, reader: Account) -> None:
+    def _check_source(self, reader: NodeAccount) -> None:
         """Run the nodes' checks with the DBA's account, so that a refusal comes before the first change."""
         source = self._source
         if not source.option_lines and "server_id" not in source.persist and reader.user not in source.readers():
             with contextlib.closing(source.session.login.connect(source.address)) as connection:
                 check.check_source(connection, self._files.config.source)
 
-    def _plan_failover_off(self, admin: Account) -> None:
+    def _plan_failover_off(self, admin: NodeAccount) -> None:
         for server in self._servers:
             path = self._files.directory / failover_off.file_name(server.address)
             with _on(server.address):
@@ -311,7 +315,7 @@ class _Preparation:
                     "would start differently after a failover. Give both the same statements."
                 )
 
-    def _plan_settings(self, admin: Account | None, empty: Sequence[Server]) -> None:
+    def _plan_settings(self, admin: NodeAccount | None, empty: Sequence[ServerPlan]) -> None:
         config = self._files.config
         clashing, uuids = {config.source.server_id, config.serve.server_id}, set()
         for server in self._servers:
@@ -322,28 +326,23 @@ class _Preparation:
                 clashing | ({_DEFAULT_SERVER_ID} if server in empty else set()), self._taken | clashing
             )
             clashing.add(server.server_id)
-            if (uuid := server.variables.get("server_uuid")) and uuid in uuids:
+            if (uuid := server.identity.uuid) and uuid in uuids:
                 server.todo.append(
                     "has another server's server_uuid: delete auto.cnf in its data directory, and restart it"
                 )
             uuids.add(uuid)
 
-    def _plan_account_steps(self, server: Server, reader: Account, admin: Account | None) -> dict[str, list[str]]:
-        """Return the statements that set up the server's accounts, by the name of their step."""
+    def _plan_account_statements(
+        self, server: ServerPlan, reader: NodeAccount, admin: NodeAccount | None
+    ) -> dict[str, list[str]]:
         with _on(server.address):
-            steps = {
-                f"Set up the account {account.user}": account_statements(
-                    server.session, server.variables, account, failover=admin is not None
-                )
-                for account in dict.fromkeys((reader, admin or reader))
-            }
-        return {step: statements for step, statements in steps.items() if statements}
+            return plan_accounts(server, dict.fromkeys((reader, admin or reader)), failover=admin is not None)
 
     def _plan_keys(self) -> None:
         settings = self._files.config.source
         if settings.public_key_file is None and (settings.get_public_key or settings.tls.mode == "verify-identity"):
             return  # the nodes trust the servers without a key
-        keys = {server.address: key for server in self._servers if (key := check.public_key(server.session.connection))}
+        keys = {server.address: key for server in self._servers if (key := check.public_key(server.session))}
         if not keys:
             return
         if settings.public_key_file is None:
@@ -354,10 +353,13 @@ class _Preparation:
 
     # Changes
 
-    def _change(self, server: Server, steps: dict[str, list[str]], *, failover: bool) -> None:
-        for step, statements in steps.items():
+    def _write(self, write_files: Callable[[], None]) -> None:
+        self._source.session.perform(write_files, preview=lambda: None)  # the step has named the files
+
+    def _change(self, server: ServerPlan, account_statements: dict[str, list[str]], *, failover: bool) -> None:
+        for user, statements in account_statements.items():
             self._observer.check_interrupt()
-            self._observer.step(f"{step} on {server.address}")
+            self._observer.step(f"Set up the account {user} on {server.address}")
             run_while_read_only(server.session, *statements)
         if failover and not server.has_semi_sync:
             self._observer.step(f"Install the semi-sync plugin on {server.address}")
@@ -366,13 +368,14 @@ class _Preparation:
             self._observer.step(f"Set {' and '.join(server.persist)} on {server.address}")
             change(server.session, server.persist, persist=True)
 
-    def _check(self, server: Server, reader: Account, admin: Account | None) -> None:
+    def _check(self, server: ServerPlan, reader: NodeAccount, admin: NodeAccount | None) -> None:
         """Log in as the nodes will, and add what their checks find to the server's work."""
         self._observer.step(f"Check {server.address} as the nodes will")
         route = server.session.login.route
         settings = self._files.config.source
         # The checks would only repeat what is left to do.
-        lacks_gtids = admin is not None and server.session.variables().get("gtid_mode", "ON") != "ON"
+        gtid_mode = read_variable(server.session, "gtid_mode")  # this run may have changed it
+        lacks_gtids = admin is not None and gtid_mode not in (None, "ON")
         is_pending = bool(server.option_lines) or lacks_gtids
         with check.log_in(route(server.address), settings) as connection:
             # A running cluster has passed these checks, and would take a second registration for another reader.
@@ -381,4 +384,5 @@ class _Preparation:
                     self._observer.note(f"Warning: {warning}.")
         if admin is not None:
             blockers = check.failover_blockers(route(server.address), settings)
-            server.todo += [] if is_pending else blockers
+            if not is_pending:
+                server.todo += blockers

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.settings import GTID_MODES
 from kingbus_node.dbserver.dialect import quote
-from kingbus_node.prepare.server import Server
+from kingbus_node.prepare.server_plan import ServerPlan
 
 WITHOUT_GTIDS: Final = (
     "The source has no GTIDs, so the cluster will follow it by file and position. GTIDs would add failover, a switch "
@@ -20,7 +20,6 @@ WITHOUT_GTIDS: Final = (
     "the cluster runs, follow docs/without-gtids.md instead."
 )
 _TIMEOUT: Final = 60.0
-_ATOMIC_CREATE_SELECT: Final = (8, 0, 21)
 _NONE_ANONYMOUS: Final = (
     "SELECT VARIABLE_VALUE = 0 FROM performance_schema.global_status "
     "WHERE VARIABLE_NAME = 'Ongoing_anonymous_transaction_count'"
@@ -31,12 +30,12 @@ _NON_TRANSACTIONAL: Final = (
 )
 
 
-def plan_gtids(source: Server, candidates: Sequence[Server], reader: str) -> list[Server]:
+def plan_gtids(source: ServerPlan, candidates: Sequence[ServerPlan], reader: str) -> list[ServerPlan]:
     """Return the servers on which GTIDs can be turned on now. If that is not safe, leave it to the DBA. `reader` is the
     account with which the cluster reads.
     """
     servers = [source, *candidates]
-    lacking = [server for server in servers if server.variables.get("gtid_mode", "ON") != "ON"]
+    lacking = [server for server in servers if server.lacks_gtids]
     if not all(server.session.can_persist for server in lacking):
         for server in lacking:
             server.option_lines |= {"enforce_gtid_consistency": "ON", "gtid_mode": "ON"}
@@ -59,13 +58,13 @@ def plan_gtids(source: Server, candidates: Sequence[Server], reader: str) -> lis
     return lacking
 
 
-def _other_readers(server: Server, candidates: Sequence[Server]) -> set[str]:
+def _other_readers(server: ServerPlan, candidates: Sequence[ServerPlan]) -> set[str]:
     """Return the accounts that read the server's binlog, apart from the connections of candidates."""
     named = Counter(one.channels[0].user for one in candidates if one.replicates_from(server))
     return set(Counter(server.readers()) - named)
 
 
-def _obstacle(server: Server, source: Server, readers: Collection[str]) -> str:
+def _obstacle(server: ServerPlan, source: ServerPlan, readers: Collection[str]) -> str:
     """Return what GTIDs could break on this server, or ''."""
     if readers:
         return f"has replicas that are not among the candidates (logged in as {', '.join(sorted(readers))})"
@@ -75,7 +74,7 @@ def _obstacle(server: Server, source: Server, readers: Collection[str]) -> str:
         return "is a replica that is not running"
     if server is not source or server.variables["enforce_gtid_consistency"] == "ON":
         return ""
-    if server.session.version < _ATOMIC_CREATE_SELECT:
+    if not server.dialect.has_atomic_create_select:
         return "would refuse CREATE TABLE … SELECT"
     if server.variables["binlog_format"] == "STATEMENT":
         return "has binlog_format = STATEMENT, and would refuse temporary tables in transactions"
@@ -83,29 +82,29 @@ def _obstacle(server: Server, source: Server, readers: Collection[str]) -> str:
     return table and f"would refuse transactions that change an InnoDB table and then the non-transactional {table}"
 
 
-def enable_gtids(source: Server, servers: Sequence[Server]) -> None:
+def enable_gtids(source: ServerPlan, servers: Sequence[ServerPlan]) -> None:
     """Take `servers` to gtid_mode = ON from the step at which each is. Raises OperationError and ServerError."""
     for server in servers:
         server.session.run("SET PERSIST enforce_gtid_consistency = ON")
     for number, mode in enumerate(GTID_MODES):
-        if mode == "ON" and not source.session.dry_run:
-            _await_anonymous_transactions(source, servers)
+        if mode == "ON":
+            source.session.after_changes(lambda: _await_anonymous_transactions(source, servers))
         for server in servers:
             if GTID_MODES.index(server.variables["gtid_mode"]) < number:
                 server.session.run(f"SET PERSIST gtid_mode = {mode}")
 
 
-def _await_anonymous_transactions(source: Server, servers: Sequence[Server]) -> None:
+def _await_anonymous_transactions(source: ServerPlan, servers: Sequence[ServerPlan]) -> None:
     """Wait until the transactions without a GTID have ended, and the replicas have applied them."""
     for server in servers:  # the source comes first
         for channel in server.channels:
-            file, size, *_ = source.session.connection.query("SHOW BINARY LOGS")[-1]
+            file, size, *_ = source.session.query("SHOW BINARY LOGS")[-1]
             reached = f"SELECT SOURCE_POS_WAIT({quote(str(file))}, {size}, 1, {quote(channel.name)}) >= 0"
             _wait(server, "catch up with the source", reached)
         _wait(server, "end its open transactions", _NONE_ANONYMOUS)
 
 
-def _wait(server: Server, what: str, condition: str) -> None:
+def _wait(server: ServerPlan, what: str, condition: str) -> None:
     if not server.session.wait_until(lambda: server.session.value(condition) == "1", _TIMEOUT):
         raise OperationError(
             f"{server.address} did not {what} within {_TIMEOUT:g} s, so gtid_mode is still ON_PERMISSIVE. Run the "
