@@ -105,8 +105,8 @@ def _describe(plan: Plan, server: Address) -> Iterator[str]:
         )
     if plan.variables.get("event_scheduler") == "ON":
         yield "  Turn event_scheduler off, and leave it off."
-    changes = ", ".join(f"{name}={value or repr('')}" for name, value in plan.settings.items())
-    yield f"  Until the end, lift all replication filters, and set another server_id{', ' * bool(changes)}{changes}."
+    changes = "".join(f", {name}={value or repr('')}" for name, value in plan.settings.items())
+    yield f"  Until the end, lift all replication filters, and set another server_id{changes}."
     if plan.dump is not None:
         taken = "" if plan.dump.taken is None else f"{output.utc(plan.dump.taken)}, "
         yield f"  Load backup {plan.dump.name} ({taken}{output.size(plan.dump.size)}). It replaces the accounts."

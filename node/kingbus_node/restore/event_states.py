@@ -7,8 +7,9 @@ statement says. So the source's status has to be read from the statements themse
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from itertools import takewhile
+from contextlib import suppress
 
+from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 from kingbus_node.restore.schema_changes import SchemaChange
 
 EventKey = tuple[str, str]
@@ -22,81 +23,70 @@ def event_states(
 
     `before`: the same for all the events that existed before the changes, if they are known.
     """
-    states = dict(before or {})
-    changed: set[EventKey] = set()
-    dropped: set[EventKey] = set()
+    events = _Events(before)
     for change in changes:
-        statement = _Statement(change)
-        verb, replaces = statement.next().upper(), statement.take("OR", "REPLACE")
-        if (verb == "DROP" or replaces) and (statement.take("DATABASE") or statement.take("SCHEMA")):
-            statement.take("IF", "EXISTS")
-            schema = _unquote(statement.next())
-            states = {key: state for key, state in states.items() if key[0] != schema}
-            continue
-        if not statement.take_event_keyword():
-            continue
-        keeps = statement.take("IF", "NOT", "EXISTS")
-        statement.take("IF", "EXISTS")
-        key = statement.name()
+        with suppress(NotUnderstoodError):
+            events.apply(change.tokens())
+    return {key: state for key, state in events.states.items() if key in events.changed}
+
+
+class _Events:
+    """The events of a server, as statements change them."""
+
+    def __init__(self, before: Mapping[EventKey, bool | None] | None) -> None:
+        self.states = dict(before or {})
+        self.changed: set[EventKey] = set()
+        self._knows_all = before is not None
+        self._dropped: set[EventKey] = set()
+
+    def apply(self, tokens: Tokens) -> None:
+        verb, replaces = tokens.advance(), tokens.skip("OR", "REPLACE")
+        _skip_definer(tokens)
+        kind = tokens.advance()
+        if_not_exists = tokens.skip("IF") and tokens.skip("NOT")
+        tokens.skip("EXISTS")
+        if kind in ("DATABASE", "SCHEMA") and (verb == "DROP" or replaces):
+            schema = tokens.identifier()
+            self.states = {key: state for key, state in self.states.items() if key[0] != schema}
+        if kind != "EVENT":
+            return
+        key = _name(tokens)
         if verb == "DROP":
-            states.pop(key, None)
-            dropped.add(key)
-            continue
-        if keeps and (key in states or (before is None and key not in dropped)):
-            states.setdefault(key, None)
+            self.states.pop(key, None)
+            self._dropped.add(key)
+            return
+        if if_not_exists and self._may_exist(key):
+            self.states.setdefault(key, None)
         else:
-            previous = states.pop(key, None)
-            key, state = statement.options(key, verb == "CREATE" or previous)
-            states[key] = state
-        changed.add(key)
-    return {key: state for key, state in states.items() if key in changed}
+            previous = self.states.pop(key, None)
+            key, state = _after_options(tokens, key, verb == "CREATE" or previous)
+            self.states[key] = state
+        self.changed.add(key)
+
+    def _may_exist(self, key: EventKey) -> bool:
+        return key in self.states or not (self._knows_all or key in self._dropped)
 
 
-class _Statement:
-    """A cursor over a statement's tokens, up to an event's body."""
-
-    def __init__(self, change: SchemaChange) -> None:
-        self._schema = change.schema
-        self._tokens = change.tokens()
-        self._ahead: list[str] = []
-
-    def next(self) -> str:
-        return self._ahead.pop(0) if self._ahead else next(self._tokens, "")
-
-    def take(self, *words: str) -> bool:
-        """Consume the words if they come next."""
-        found = [self.next() for _ in words]
-        if [token.upper() for token in found] == [*words]:
-            return True
-        self._ahead[:0] = found
-        return False
-
-    def take_event_keyword(self) -> bool:
-        if self.take("DEFINER", "="):
-            self.next()
-            if self.take("@"):
-                self.next()
-                while self.take("."):
-                    self.next()
-            self.take("(", ")")
-        return self.take("EVENT")
-
-    def name(self) -> EventKey:
-        first = _unquote(self.next())
-        return (first, _unquote(self.next()).lower()) if self.take(".") else (self._schema, first.lower())
-
-    def options(self, key: EventKey, state: bool | None) -> tuple[EventKey, bool | None]:
-        """Return the event's name and state after the clauses that follow its name."""
-        for word in takewhile(lambda word: word != "DO", (token.upper() for token in iter(self.next, ""))):
-            if word == "RENAME" and self.take("TO"):
-                key = self.name()
-            elif word == "ENABLE":
-                state = True
-            elif word == "DISABLE":
-                state = None if self.take("ON") else False  # DISABLE ON SLAVE is the status that it has anyway
-        return key, state
+def _skip_definer(tokens: Tokens) -> None:
+    if tokens.skip("DEFINER") and tokens.skip("="):
+        tokens.advance()  # the user
+        if tokens.token.startswith("@") and tokens.advance() == "@":
+            tokens.advance()  # a quoted host is a token of its own
+        tokens.skip("(", ")")  # of CURRENT_USER()
 
 
-def _unquote(token: str) -> str:
-    quote = token[:1]
-    return token[1:-1].replace(2 * quote, quote) if quote and quote in '`"' else token
+def _name(tokens: Tokens) -> EventKey:
+    schema, name = tokens.name()
+    return schema or "", (name or "").lower()
+
+
+def _after_options(tokens: Tokens, key: EventKey, state: bool | None) -> tuple[EventKey, bool | None]:
+    """Return the event's name and state after the clauses between its name and its body."""
+    while (word := tokens.find("RENAME", "ENABLE", "DISABLE", "DO")) not in ("DO", ""):
+        if word == "RENAME" and tokens.skip("TO"):
+            key = _name(tokens)
+        elif word == "ENABLE":
+            state = True
+        elif word == "DISABLE":
+            state = None if tokens.skip("ON") else False  # DISABLE ON SLAVE is the status that it has anyway
+    return key, state

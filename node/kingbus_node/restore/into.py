@@ -145,7 +145,8 @@ class RestoreInto:
         self._channel.set_filters(record.filters)
         phase = Phase.LOADED if record.phase is Phase.REPLAYING else record.phase
         left = replace(record, phase=phase, server_id="", settings={}, filters={}, fragile=False)
-        flush = [FLUSH_PRIVILEGES] * (record.phase is Phase.REPLAYING)  # after half a load, it could lock everybody out
+        # After half a load, a flush could lock everybody out.
+        flush = [FLUSH_PRIVILEGES] if record.phase is Phase.REPLAYING else []
         change_back(session, record.settings, journal.DROP if finished else left.statement(), *flush)
 
 

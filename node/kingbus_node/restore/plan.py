@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from itertools import islice
 from typing import Final
 
 from kingbus_node.archive.usable_backups import gtids_beyond
@@ -302,7 +301,7 @@ class Planner:
         began = find_replay_start(self._restore, type(start.position).parse(journal.start), self._name, journal.skipped)
         with self._restore.open_reader() as reader:
             changes = schema_changes(reader, began.file.start_index, self._session.tick)
-            return any("TEMPORARY" in map(str.upper, islice(change.tokens(), 4)) for change in changes)
+            return any(change.is_temporary for change in changes)
 
 
 def _unapplied(session: DbaSession, position: MariadbState) -> MariadbState:

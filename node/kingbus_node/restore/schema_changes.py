@@ -14,7 +14,8 @@ from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_L
 from kingbus_node.binlog.event import Query, gtid_text
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import EVENT_AT, gather
-from kingbus_node.binlog.statements import QUERY_HEADER
+from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
+from kingbus_node.binlog.tokens import Tokens
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.store.reader import LogReader
 
@@ -27,11 +28,7 @@ _QUERY: Final = np.dtype(
         "offsets": [9, HEADER_LENGTH + 8, HEADER_LENGTH + 11],
     }
 )
-_TOKEN: Final = re.compile(
-    r"""\s+ | /\*M?!\d* | \*/ | /\*.*?\*/ | (?:\#|--\s)[^\n]*
-    | (?P<token> `(?:[^`]|``)*` | '(?:[^'\\]|\\.|'')*' | "(?:[^"\\]|\\.|"")*" | [\w$\x80-\U0010ffff]+ | . )""",
-    re.VERBOSE | re.DOTALL,
-)
+_SQL_MODE: Final = 1  # the code of that status variable
 
 
 class SchemaChange(NamedTuple):
@@ -41,10 +38,17 @@ class SchemaChange(NamedTuple):
     schema: str
     text: str
     end: FilePosition = FilePosition("", 0)
+    sql_mode: int = 0
 
-    def tokens(self) -> Iterator[str]:
-        """Yield the words, quoted texts and punctuation. Versioned comments count as code, as in a dump."""
-        return (match["token"] for match in _TOKEN.finditer(self.text) if match["token"])
+    def tokens(self) -> Tokens:
+        return Tokens(self.text, self.schema, self.sql_mode, truncated=False)  # only a program's body is cut off
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether it creates or drops a temporary table."""
+        tokens = self.tokens()
+        tokens.skip("CREATE", "OR", "REPLACE", "DROP")
+        return tokens.token == "TEMPORARY"
 
 
 def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lambda: None) -> Iterator[SchemaChange]:
@@ -55,24 +59,23 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
             tick()
             view = BlockView.of(block)
             gtids = np.flatnonzero(np.isin(view.types, GTID_EVENTS))
-            for row, schema, text in _statements(view):
-                change = SchemaChange("", schema, text)
-                if next(change.tokens(), "").upper() in ("CREATE", "ALTER", "DROP"):
+            for row, change in _statements(view):
+                if change.tokens().token in ("CREATE", "ALTER", "DROP"):
                     earlier = int(np.searchsorted(gtids, row))
                     event = view.event(int(gtids[earlier - 1])) if earlier else last_gtid
                     end = FilePosition(reader.file(block.file_id).name, view.end_position(row))
-                    yield change._replace(gtid=event_gtid(event), end=end)
+                    yield change._replace(gtid=_event_gtid(event), end=end)
             if len(gtids):
                 last_gtid = view.event(int(gtids[-1]))
 
 
-def event_gtid(event: bytes) -> str:
+def _event_gtid(event: bytes) -> str:
     """Return the GTID of a GTID event, whose file's header need not be known."""
     return (event and gtid_text(event, has_valid_crc(event))) or ""
 
 
-def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
-    """Yield the row, schema and text of each statement that is longer than BEGIN and COMMIT."""
+def _statements(view: BlockView) -> Iterator[tuple[int, SchemaChange]]:
+    """Yield each statement that is longer than BEGIN and COMMIT, with its row, but without its GTID and end."""
     rows = np.flatnonzero((view.types == EventType.QUERY) | (view.types == EventType.QUERY_COMPRESSED))
     if not len(rows):
         return
@@ -85,12 +88,16 @@ def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
         event = view.event(row)
         checksum = view.is_whole(row) and has_valid_crc(event)
         if event[4] == EventType.QUERY:
-            text = event[start : min(start + _HEAD, len(event) - CHECKSUM_LENGTH * checksum)]
+            end = len(event) - CHECKSUM_LENGTH if checksum else len(event)
+            text = event[start : min(start + _HEAD, end)]
         elif view.is_whole(row):
             text = Query.parse(event, checksum).statement[:_HEAD]
         else:
             continue
-        yield row, _decode(event[start - 1 - length : start - 1]), _decode(text)
+        schema_at = start - 1 - length
+        variables = status_variables(event[HEADER_LENGTH + QUERY_HEADER : schema_at], until=_SQL_MODE)
+        sql_mode = int.from_bytes(variables.get(_SQL_MODE, b""), "little")
+        yield row, SchemaChange("", _decode(event[schema_at : start - 1]), _decode(text), sql_mode=sql_mode)
 
 
 def _decode(data: bytes) -> str:

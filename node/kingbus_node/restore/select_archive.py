@@ -57,9 +57,8 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
             cold[part_name] = error
         except ObjectError as error:
             if name in (None, part_name):
-                raise RestoreError(
-                    error.with_advice + ". Use --archive to choose another archive" * bool(found)
-                ) from error
+                advice = ". Use --archive to choose another archive" if found else ""
+                raise RestoreError(error.with_advice + advice) from error
     continued = {part.name for item in found.values() for part in item.parts[:-1]}
     for part_name, cold_error in cold.items():
         if part_name == name or (name is None and part_name not in continued):
@@ -73,7 +72,9 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
         ends = (
             f"{item} up to {format_time(max((at for _, at in found[item].newest.times), default=0))}" for item in names
         )
-        wanted = "one archive" if name is None else f"an archive {name}" + " that is not superseded" * latest
+        wanted = "one archive" if name is None else f"an archive {name}"
+        if name is not None and latest:
+            wanted += " that is not superseded"
         choice = ": choose with --archive" if names else ": check the prefix in archive.url"
         raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
     return ArchiveCatalog(bucket, keys, found[name].parts)

@@ -305,7 +305,7 @@ class TargetResolver:
         then. Arrival times give only a lower bound, because the cluster may have lagged. From there, commit times
         ascend only until the next source, which may start with old transactions of its own.
         """
-        latest = timestamp - _MAX_SKEW * (self._flavor is Flavor.MYSQL)
+        latest = timestamp - _MAX_SKEW if self._flavor is Flavor.MYSQL else timestamp
         changes = _NEVER  # the first entry of the object in which the source changes
 
         def begins_before(obj: ObjectMetadata) -> bool:
@@ -490,10 +490,10 @@ class TargetResolver:
         timestamp. MariaDB and 5.7 log none, so the time of arrival at the cluster is used, or the next recorded one.
         """
         arrived = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
+        if 0 < arrived < logged - _MAX_SKEW:
+            return logged, "the clocks of source and cluster were more than a minute apart"
         if logged:
-            return logged, "the clocks of source and cluster were more than a minute apart" * (
-                0 < arrived < logged - _MAX_SKEW
-            )
+            return logged, ""
         if arrived:
             return arrived, ""
         if not self._untimed[0] <= entry.index <= self._untimed[1]:

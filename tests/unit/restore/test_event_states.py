@@ -33,6 +33,7 @@ def states(*statements: str, before=BEFORE):
         ([f"CREATE OR REPLACE EVENT off {DAILY} DO DO 1"], {("d", "off"): True}),
         (["DROP DATABASE d", f"CREATE EVENT IF NOT EXISTS off {DAILY} DO DO 1"], {("d", "off"): True}),
         (["ALTER EVENT off ENABLE", "DROP EVENT IF EXISTS off"], {}),
+        ([f"CREATE DEFINER = event@'h' EVENT event {DAILY} DO DO 1"], {("d", "event"): True}),
         (["CREATE TABLE event (enable INT)", "ALTER TABLE event DISABLE KEYS"], {}),
     ],
 )
@@ -43,3 +44,22 @@ def test_statements_give_the_status(statements, expected) -> None:
 def test_status_is_unknown_if_it_depends_on_unknown_earlier_events() -> None:
     found = states("ALTER EVENT a COMMENT 'x'", f"CREATE EVENT IF NOT EXISTS b {DAILY} DO DO 1", before=None)
     assert found == {("d", "a"): None, ("d", "b"): None}
+
+
+def test_comment_is_read_in_the_statements_sql_mode() -> None:
+    text = r"ALTER EVENT off COMMENT 'C:\' DO SELECT ' ENABLE '"
+    no_backslash_escapes = 1 << 20
+    assert event_states([SchemaChange("", "d", text, sql_mode=no_backslash_escapes)], BEFORE) == {("d", "off"): False}
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("create temporary table t (a INT)", True),
+        ("CREATE OR REPLACE TEMPORARY TABLE t (a INT)", True),
+        ("DROP /*!40005 TEMPORARY */ TABLE IF EXISTS `t`", True),
+        ("CREATE TABLE temporary (a INT)", False),
+    ],
+)
+def test_temporary_tables_are_recognized(text: str, expected: bool) -> None:
+    assert SchemaChange("", "d", text).is_temporary is expected
