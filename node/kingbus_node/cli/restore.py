@@ -20,7 +20,7 @@ from kingbus_node.util.files import whole_file
 
 if TYPE_CHECKING:
     from kingbus_node.config.schema import ServeSettings
-    from kingbus_node.restore.server import Restore
+    from kingbus_node.restore.served_log import Restore
     from kingbus_node.restore.target import RestoreTarget
     from kingbus_node.serve.connections import ReplicaReport
     from kingbus_node.util.addresses import Address
@@ -108,10 +108,11 @@ def restore(
         from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
         from kingbus_node.dbserver.dba.errors import OperationError
         from kingbus_node.dbserver.dba.login import Login
+        from kingbus_node.dbserver.dba.privileges import Job
         from kingbus_node.dbserver.errors import ServerError
-        from kingbus_node.restore.plan import Request
+        from kingbus_node.restore.plan import RestoreRequest
         from kingbus_node.restore.select_archive import open_archive
-        from kingbus_node.restore.server import Restore
+        from kingbus_node.restore.served_log import Restore
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
         from kingbus_node.store.errors import StoreError
@@ -141,11 +142,11 @@ def restore(
                     _serve(recovery, target, config.serve, address, Path(temp), sql, stop_signal)
                 return
             server, login = Address.parse(into, MYSQL_PORT), Login.read(defaults_file)
-            request = Request(backup, skip_gtid, configured_servers(path))
-            observer = Progress(stop_signal, again=restore_into.AGAIN)
+            request = RestoreRequest(backup, skip_gtid, configured_servers(path))
+            observer = Progress(stop_signal, dry_run=dry_run, again=restore_into.AGAIN)
             with (
                 closing(restore_into.await_target(find_target, target, config.archive.interval, observer)) as recovery,
-                closing(log_in([login], server, observer, "--defaults-file")) as session,
+                closing(log_in([login], server, observer, "--defaults-file", Job.FILL)) as session,
             ):
                 restore_into.run(
                     recovery, session, request, observer, config.serve, address, Path(temp), dry_run=dry_run

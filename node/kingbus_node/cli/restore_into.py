@@ -16,8 +16,8 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.restore.into import RestoreInto
-from kingbus_node.restore.plan import Plan, Request
-from kingbus_node.restore.server import NotArchivedError, Restore
+from kingbus_node.restore.plan import RestorePlan, RestoreRequest
+from kingbus_node.restore.served_log import NotArchivedError, Restore
 from kingbus_node.restore.target import RestoreTarget
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.allocator import free_large_buffers
@@ -62,7 +62,7 @@ def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
 def run(
     restore: Restore,
     session: DbaSession,
-    request: Request,
+    request: RestoreRequest,
     observer: Progress,
     serve: ServeSettings,
     listen: Address | None,
@@ -73,7 +73,7 @@ def run(
     """Print the plan, and unless `dry_run`, carry it out."""
     free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
     into = RestoreInto(restore, session)
-    plan = into.plan(request, dry_run=dry_run)
+    plan = into.plan(request)
     if restore.end is None:
         click.echo(f"The archive ends at {restore.describe_end()}, and all of it is restored.")
     for line in _describe(plan, session.address):
@@ -92,7 +92,7 @@ def run(
     click.echo(f"Restored {session.address} up to {str(plan.target) or 'before the first transaction'}.")
 
 
-def _describe(plan: Plan, server: Address) -> Iterator[str]:
+def _describe(plan: RestorePlan, server: Address) -> Iterator[str]:
     if plan.is_done:
         yield f"{server} is already at the target."
         return

@@ -14,23 +14,26 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.backups import is_backup_id
-from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.config.schema import ServeSettings
+from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba import channel
+from kingbus_node.dbserver.dba.databases import prepared_xa
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.session import FLUSH_PRIVILEGES, DbaSession
+from kingbus_node.dbserver.dba.grant_tables import FLUSH_PRIVILEGES, activate_accounts
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.provision import journal
 from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.fill import Phase, change_back, change_settings, replace_data
-from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.load import end_earlier_load
 from kingbus_node.provision.resume import resume_position, set_position
-from kingbus_node.restore.plan import Plan, Planner, Request
+from kingbus_node.restore.plan import RestorePlan, RestorePlanner, RestoreRequest
 from kingbus_node.restore.record import FORGET_SKIPPED, RestoreJournal, record_skipped, skipped_earlier
 from kingbus_node.restore.replay import Replay
 from kingbus_node.restore.scheduled_events import disable_events, read_events, restore_events
-from kingbus_node.restore.server import Restore, one_time_account, serve_options
+from kingbus_node.restore.served_log import Restore, one_time_account, serve_options
 from kingbus_node.util.addresses import Address
 
 _ANY: Final = ("0.0.0.0", "::")
@@ -43,15 +46,17 @@ class RestoreInto:
         self._restore, self._session = restore, session
         self._channel = channel.ReplicaChannel(session)
 
-    def plan(self, request: Request, *, dry_run: bool) -> Plan:
+    def plan(self, request: RestoreRequest) -> RestorePlan:
         """Check the server and the archive. The only change is to stop what a killed restore has left running."""
         self._session.lock()
-        if not dry_run:
-            end_earlier_load(self._session, self._session.tick)
-            self._channel.stop()
-        return Planner(self._restore, self._session, request).plan()
+        self._session.perform(self._stop_earlier_run, lambda: None)
+        return RestorePlanner(self._restore, self._session, request).plan()
 
-    def run(self, plan: Plan, serve: ServeSettings, listen: Address | None, directory: Path) -> list[str]:
+    def _stop_earlier_run(self) -> None:
+        end_earlier_load(self._session, self._session.tick)
+        self._channel.stop()
+
+    def run(self, plan: RestorePlan, serve: ServeSettings, listen: Address | None, directory: Path) -> list[str]:
         """Take the server to the target, and return notes for the user."""
         if plan.is_done:
             return [*self._notes(plan)]
@@ -93,38 +98,38 @@ class RestoreInto:
             supervisor = self._restore.serve(replace(options, host=local))  # the address is forwarded to this machine
         return Address(local if listen.host in _ANY else listen.host, supervisor.address[1]), account.password
 
-    def _load(self, plan: Plan, record: RestoreJournal) -> None:
+    def _load(self, plan: RestorePlan, record: RestoreJournal) -> None:
         assert plan.dump is not None
         assert plan.client is not None
         self._channel.remove()
         self._session.run(FORGET_SKIPPED)
         replace_data(self._session, plan.client, plan.dump, lambda: plan.start.position, record)
 
-    def _replay(self, plan: Plan, record: RestoreJournal, listener: Address, password: str) -> None:
+    def _replay(self, plan: RestorePlan, record: RestoreJournal, listener: Address, password: str) -> None:
         session = self._session
         if record.events is None:
             record.events = read_events(session)
             session.run(record.statement())
         disable_events(session)
-        if session.is_mariadb and session.position() != plan.start.position:
-            session.run(f"SET GLOBAL gtid_slave_pos = '{plan.start.position}'")
-        session.activate_accounts()  # the dump's: without them, a replayed GRANT would fail
+        if session.dialect.has_separate_position and read_position(session) != plan.start.position:
+            session.run(f"SET GLOBAL {session.dialect.position_variable} = '{plan.start.position}'")
+        activate_accounts(session)  # the dump's: without them, a replayed GRANT would fail
         record.phase = Phase.REPLAYING
         session.run(record.statement())
         options = {"SSL": int(session.has_tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
         self._channel.point_at(listener, channel.NAME, password, options, at=plan.start.at)
         if filters := self._channel.filters():
             record.fragile = True
-            record.filters = {} if self._channel.has_own_filters else filters | record.filters
+            record.filters = {} if session.dialect.has_channel_filters else filters | record.filters
             session.run(record.statement())
             self._channel.set_filters(dict.fromkeys(filters, ""))
         Replay(self._restore, session, plan, listener).run()
-        session.activate_accounts()  # the replay may have dropped ours
+        activate_accounts(session)  # the replay may have dropped ours
 
-    def _verify(self, plan: Plan) -> None:
+    def _verify(self, plan: RestorePlan) -> None:
         session, state = self._session, self._restore.state
-        position = session.position()
-        beyond = gtids_beyond(state, position) or (session.is_mariadb and gtids_beyond(state, session.binlog_state()))
+        position = read_position(session)
+        beyond = compare(position, state).errant() or compare(read_gtids(session).executed, state).errant()
         if beyond or not has_reached(position, plan.end):
             raise OperationError(
                 f"{session.address} is not at the target: another client wrote {beyond or position} on it. Keep all "
@@ -132,8 +137,8 @@ class RestoreInto:
                 Reason.POSITION,
             )
 
-    def _notes(self, plan: Plan) -> Iterator[str]:
-        for xid in self._session.prepared_xa():
+    def _notes(self, plan: RestorePlan) -> Iterator[str]:
+        for xid in prepared_xa(self._session):
             yield f"The XA transaction {xid} was prepared at the target, and still is: run XA COMMIT or XA ROLLBACK."
         for gtid in sorted(skipped_earlier(self._session).union(plan.skipped)):
             yield f"The transaction {gtid} is left out."
@@ -150,7 +155,7 @@ class RestoreInto:
         change_back(session, record.settings, journal.DROP if finished else left.statement(), *flush)
 
 
-def _next_journal(plan: Plan) -> RestoreJournal:
+def _next_journal(plan: RestorePlan) -> RestoreJournal:
     """Return the journal with which this run begins."""
     start, variables = str(plan.start.position), plan.variables
     record = plan.journal or RestoreJournal(Phase.LOADED, start=start)

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
+from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.provision.fill import FillJournal
@@ -30,7 +31,7 @@ class RestoreJournal(FillJournal):
 
 def skipped_earlier(session: DbaSession) -> set[str]:
     """Return the GTIDs that finished restores have left out on this server."""
-    rows = session.connection.query(f"SELECT gtid FROM {_SKIPPED}") if session.has_table(_SKIPPED) else ()
+    rows = session.query(f"SELECT gtid FROM {_SKIPPED}") if has_table(session, _SKIPPED) else ()
     return {str(gtid) for (gtid,) in rows}
 
 

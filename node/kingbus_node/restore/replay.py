@@ -6,13 +6,15 @@ from typing import Final
 
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import Position
+from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.channels import ChannelStatus
-from kingbus_node.provision.follow import Follower, has_reached, position_goal
-from kingbus_node.restore.plan import Plan
-from kingbus_node.restore.server import Restore
+from kingbus_node.provision.follow import Follower, position_goal
+from kingbus_node.restore.plan import RestorePlan
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.start import has_passed, locate
 from kingbus_node.util.addresses import Address
 
@@ -24,7 +26,7 @@ _SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave 
 class Replay(Follower):
     """One replay, through a channel that points at `listener`."""
 
-    def __init__(self, restore: Restore, session: DbaSession, plan: Plan, listener: Address) -> None:
+    def __init__(self, restore: Restore, session: DbaSession, plan: RestorePlan, listener: Address) -> None:
         super().__init__(session, ReplicaChannel(session))
         self._restore, self._plan, self._listener = restore, plan, listener
         self._offsets: dict[str, int] = {}  # the bytes before each file
@@ -37,7 +39,7 @@ class Replay(Follower):
 
     def run(self) -> None:
         """Take the server to the target, and stop the channel. Raises OperationError, ServerError and StoreError."""
-        position = self._session.position()
+        position = read_position(self._session)
         for gtid in self._plan.skipped:
             if not has_passed(self._restore, position, gtid):
                 self._skip(gtid)
@@ -45,7 +47,7 @@ class Replay(Follower):
 
     def _skip(self, gtid: str) -> None:
         session = self._session
-        if not session.is_mariadb:
+        if not session.dialect.has_separate_position:
             # An empty transaction. Without the binlog, MySQL 5.7 would not record it.
             session.run("SET sql_log_bin = 1", f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT")
             session.run("SET gtid_next = AUTOMATIC", "SET sql_log_bin = 0")
@@ -54,9 +56,9 @@ class Replay(Follower):
         assert found is not None
         self._replicate(found.before, until=found.before)
         # The channel is only stopped, so it keeps its temporary tables.
-        position = MariadbState.parse(str(session.position()))
+        position = MariadbState.expect(read_position(session))
         position.update(*MariadbGtid.parse(gtid))
-        session.run(f"SET GLOBAL gtid_slave_pos = '{position}'")
+        session.run(f"SET GLOBAL {session.dialect.position_variable} = '{position}'")
 
     def _replicate(self, goal: Position, until: MariadbState | None = None) -> None:
         if has_reached(self._observe(goal)[1], goal):

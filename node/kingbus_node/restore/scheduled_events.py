@@ -6,13 +6,14 @@ from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import Final
 
+from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.events import REPLICATED, Event, list_events, set_enabled
 from kingbus_node.restore.event_states import EventKey, event_states
 from kingbus_node.restore.record import RestoreJournal
 from kingbus_node.restore.schema_changes import SchemaChange, schema_changes
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.start import find_replay_start, has_gtid
 from kingbus_node.store.errors import RetryLaterError
 
@@ -24,26 +25,23 @@ def read_events(session: DbaSession) -> list[tuple[str, str, bool | None]]:
     """Return the server's events in the form of `RestoreJournal.events`."""
     conditions = {True: "STATUS = 'ENABLED'", False: "STATUS = 'DISABLED'", None: REPLICATED}
     return [
-        (*_key(event), state)
-        for state, condition in conditions.items()
-        for event in list_events(session.connection, condition)
+        (*_key(event), state) for state, condition in conditions.items() for event in list_events(session, condition)
     ]
 
 
 def disable_events(session: DbaSession) -> None:
     """Disable all events: a restart of the server would turn its scheduler on again."""
-    for event in list_events(session.connection, "STATUS = 'ENABLED'"):
-        set_enabled(session.executor, event, enabled=False)
+    for event in list_events(session, "STATUS = 'ENABLED'"):
+        set_enabled(session, event, enabled=False)
 
 
 def restore_events(
     restore: Restore, session: DbaSession, journal: RestoreJournal, tick: Callable[[], None]
 ) -> Iterator[str]:
     """Give each event the status that it had at the target. Yield a note for each exception."""
-    connection = session.connection
     states = {(schema, name): state for schema, name, state in journal.events or ()}
     replicated = {(schema, name) for schema, name in journal.replayed_events}
-    replicated.update(map(_key, list_events(connection, REPLICATED)))
+    replicated.update(map(_key, list_events(session, REPLICATED)))
     if replicated:
         # Setting an event's status erases the only sign that the replay touched it, which a later run needs.
         journal.replayed_events = sorted(replicated)
@@ -51,16 +49,16 @@ def restore_events(
         states = _states_at_target(restore, journal, states, replicated, tick)
     # The source's scheduler disables an event after its last run, and does not log that.
     last_run = "UNIX_TIMESTAMP(CONVERT_TZ(IFNULL(EXECUTE_AT, ENDS), TIME_ZONE, 'SYSTEM'))"
-    expired = list_events(connection, f"{last_run} <= {restore.state.timestamp}")
-    for event in list_events(connection, "STATUS <> 'ENABLED'"):
+    expired = list_events(session, f"{last_run} <= {restore.state.timestamp}")
+    for event in list_events(session, "STATUS <> 'ENABLED'"):
         state = states.get(_key(event))
         if state is None and _key(event) in replicated:
             yield f"The status of the event {event.name} on the source is unknown, so it is left disabled."
         elif state and event in expired:
             yield f"The event {event.name} was due before the target, so it is left disabled."
-            set_enabled(session.executor, event, enabled=False)
+            set_enabled(session, event, enabled=False)
         elif state or _key(event) in replicated:
-            set_enabled(session.executor, event, enabled=bool(state))
+            set_enabled(session, event, enabled=bool(state))
 
 
 def _states_at_target(
@@ -71,7 +69,7 @@ def _states_at_target(
     tick: Callable[[], None],
 ) -> dict[EventKey, bool | None]:
     assert restore.state.executed is not None
-    position = type(restore.state.executed).parse(journal.start)
+    position = executed_from_json(restore.state.executed.flavor, journal.start)
     at = FilePosition.match(journal.position)
     first = find_replay_start(restore, position, "the backup", journal.skipped, at).file
 

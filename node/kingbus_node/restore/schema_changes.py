@@ -16,7 +16,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import EVENT_AT, gather
 from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
 from kingbus_node.binlog.tokens import Tokens
-from kingbus_node.serve.dump.blockview import BlockView
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.reader import LogReader
 
 _BLOCK: Final = 4 << 20

@@ -23,10 +23,9 @@ from kingbus_node.dbserver.dialect import quote, version_number
 from kingbus_node.restore import script_checks
 from kingbus_node.restore.script_checks import Check, is_at, is_beyond, lacks_domain
 from kingbus_node.restore.script_settings import FILTERS, wanted_literals
-from kingbus_node.restore.server import ReplicationAccount, Restore, one_time_account, serve_options
+from kingbus_node.restore.served_log import ListenerAccount, Restore, one_time_account, serve_options
 from kingbus_node.restore.target import RestoreError
 from kingbus_node.serve.users import replication_user
-from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
@@ -173,9 +172,7 @@ def start_serving(
     readable here.
     """
     user = None if one_time_user else replication_user(serve.users_file)
-    account = (
-        one_time_account(directory, "restore") if user is None else ReplicationAccount(user, "…", serve.users_file)
-    )
+    account = one_time_account(directory, "restore") if user is None else ListenerAccount(user, "…", serve.users_file)
     host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
     text = restore_script(restore, host, address.port, account.user, account.password, own_id=serve.server_id)
     restore.serve(serve_options(serve, address, directory, account))
@@ -205,14 +202,14 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
         "password": quote(password),
         "retries": _RETRIES,
     }
-    if isinstance(end, MariadbState):
-        at, threads = is_at(end.position().values()), script_checks.MARIADB_THREADS
+    if flavor is Flavor.MARIADB:
+        at, threads = is_at(MariadbState.expect(end).position().values()), script_checks.MARIADB_THREADS
         return _MARIADB.format(**common, domains=_mariadb_domains(restore), at=at, threads=threads)
     return _MYSQL.format(
         **common,
         **_mysql_dialect(state),
         end=end,
-        unlogged=unlogged_gtids(state),
+        unlogged=state.unlogged,
         filters=_wrap(", ".join(f"{name.upper()}=()" for name in FILTERS)),
     )
 

@@ -12,10 +12,9 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.dbserver.dialect import quote
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.writers import reserved_server_ids
 from kingbus_node.serve.dump.mysql_start import writer_uuids
-from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
 
@@ -137,7 +136,7 @@ def _mysql_gtid_checks(restore: Restore) -> Iterator[Check]:
             f"This server needs binlogs in cold storage: thaw {restore.cold.name} and older objects, or use a newer "
             "backup"
         )
-    imported = unlogged_gtids(state)
+    imported = state.unlogged
     abandoned = GtidSet.parse(state.metadata.settings.accept_missing)  # in the log, but never on the source
     for needed, message in (
         (state.purged, too_old),
@@ -153,8 +152,7 @@ def _mysql_gtid_checks(restore: Restore) -> Iterator[Check]:
 
 def _mariadb_gtid_checks(restore: Restore) -> Iterator[Check]:
     """Yield the checks of the server's position against the end of the restore, and against its own binlog."""
-    end = restore.state.executed
-    assert isinstance(end, MariadbState)
+    end = MariadbState.expect(restore.state.executed)
     yield Check(is_beyond(end), f"'{_NEWER}'")
     # A copy of a source has the position in its binlog. Sequence numbers need not ascend, so an equal position counts.
     for domain in end.position():

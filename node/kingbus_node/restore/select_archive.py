@@ -10,8 +10,6 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
 from kingbus_node.archive.positions import has_position
 from kingbus_node.archive.verify import format_time, replay
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.target import RestoreError
@@ -35,9 +33,7 @@ class _Archive(NamedTuple):
         ours, theirs = self.end.executed, other.end.position
         if isinstance(theirs, FilePosition):
             return self.end.metadata.reset_file == other.end.metadata.reset_file and has_position(self.end, theirs)
-        if isinstance(ours, MariadbState) and isinstance(theirs, MariadbState):
-            return all(map(ours.has, theirs))
-        return isinstance(ours, GtidSet) and isinstance(theirs, GtidSet) and ours >= theirs
+        return ours is not None and theirs is not None and ours.flavor is theirs.flavor and ours.covers(theirs)
 
 
 def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: bool = False) -> ArchiveCatalog:

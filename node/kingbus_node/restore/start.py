@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import MariadbGtidEvent
@@ -16,8 +15,9 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events, event_of
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.serve.dump.mariadb_filter import Position
 from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
 from kingbus_node.serve.dump.mysql_start import check_discarded, find_start
@@ -27,7 +27,7 @@ from kingbus_node.wire.errors import MySQLError
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class ReplayStart:
     """Where a replay starts. `position` has the MariaDB domains that the copy has without naming them."""
 
     position: ExecutedSet
@@ -36,7 +36,7 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True)
-class Located:
+class LocatedTransaction:
     """A MariaDB transaction: its `place` in the order of the log, and the GTIDs `before` it."""
 
     place: tuple[int, int]
@@ -46,14 +46,14 @@ class Located:
 
 def find_replay_start(
     restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str] = (), at: FilePosition | None = None
-) -> Start:
+) -> ReplayStart:
     """Return the start for a copy with `gtids`, which messages call `name`. `at` is its position, if it has one that
     is known to be in this history, in the same range as the target. Raises OperationError and StoreError.
     """
-    if beyond := gtids_beyond(restore.state, gtids):
+    if beyond := compare(gtids, restore.state).errant():
         raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
     if at is not None:
-        return Start(gtids, _file_at(restore, at, name), at)
+        return ReplayStart(gtids, _file_at(restore, at, name), at)
     if restore.state.metadata.may_lack_anonymous(gtids):
         raise _refusal(
             f"the source wrote transactions without GTIDs before the target, and nothing tells which of them {name} "
@@ -89,23 +89,22 @@ def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
     return found is None or not found.before.has(newest)
 
 
-def locate(restore: Restore, gtid: str) -> Located | None:
+def locate(restore: Restore, gtid: str) -> LocatedTransaction | None:
     """Find a MariaDB transaction. Return None if the log has no such transaction. Raises StoreError."""
     wanted = MariadbGtid.parse(gtid)
     with restore.open_reader() as reader:
-        index = reader.first_entry_where(lambda executed: isinstance(executed, MariadbState) and executed.has(wanted))
+        index = reader.first_entry_where(lambda executed: MariadbState.expect(executed).has(wanted))
         if index is None:
             return None
         earlier = reader.state_after(index - 1)
-        entry, state = reader.entry(earlier.open_index or index), earlier.executed
+        entry, state = reader.entry(earlier.open_index or index), MariadbState.expect(earlier.executed)
     assert entry is not None
-    assert isinstance(state, MariadbState)
     events = Events.gather(entry.payload, entry.packets)
     for row in np.flatnonzero(events.type == EventType.MARIADB_GTID).tolist():
         event = bytes(event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])])))
         found = MariadbGtidEvent.parse(event, has_valid_crc(event))
         if found.gtid == wanted:
-            return Located((index, row), state, found.starts_alter)
+            return LocatedTransaction((index, row), state, found.starts_alter)
         state.update(*found.gtid)
     return None
 
@@ -123,7 +122,9 @@ def _file_at(restore: Restore, at: FilePosition, name: str) -> FileInfo:
     return file
 
 
-def _mysql_start(restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]) -> Start:
+def _mysql_start(
+    restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]
+) -> ReplayStart:
     abandoned = GtidSet.parse(restore.state.metadata.settings.accept_missing) - gtids - GtidSet.parse(",".join(skipped))
     if abandoned:
         raise _refusal(
@@ -131,14 +132,14 @@ def _mysql_start(restore: Restore, reader: LogReader, gtids: GtidSet, name: str,
             "Leave them out with --skip-gtid, or stop before the switch"
         )
     check_discarded(reader, gtids)
-    return Start(gtids, find_start(reader, gtids))
+    return ReplayStart(gtids, find_start(reader, gtids))
 
 
-def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, name: str) -> Start:
+def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, name: str) -> ReplayStart:
     own = gtids.position()
 
     def is_beyond(state: MariadbState) -> bool:
-        return not all(map(state.has, own.values()))
+        return not state.covers(MariadbState(own.values()))
 
     def is_at(position: Iterable[MariadbGtid]) -> bool:
         return all(own.get(gtid.domain) == gtid for gtid in position)
@@ -173,7 +174,7 @@ def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, nam
                 )
     position = Position(own)
     assume_forgotten_domains(reader, position)
-    return Start(MariadbState(position.gtids.values()), start_file(reader, position))
+    return ReplayStart(MariadbState(position.gtids.values()), start_file(reader, position))
 
 
 def _refusal(message: str) -> OperationError:

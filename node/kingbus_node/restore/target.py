@@ -32,16 +32,14 @@ from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumA
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import gtid_text
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
-from kingbus_node.binlog.gtid import GtidSet, format_uuid
-from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.imports import Import, imports_in
-from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Json, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.metadata import Metadata, Source
+from kingbus_node.store.metadata import Metadata, StoredSource
 from kingbus_node.store.state import LogState
 from kingbus_node.util.crc import crc32
 
@@ -98,7 +96,7 @@ class _Transaction(NamedTuple):
     uncertainty: str  # why that time is uncertain
     logged: int = 0  # the later of `time` and the source's own commit time
     relayed_since: int | None = None  # if the source got it from another server: its earliest possible commit time
-    source: Source | None = None  # from which it came
+    source: StoredSource | None = None  # from which it came
     start: FilePosition | None = None
     end: FilePosition | None = None
 
@@ -468,7 +466,7 @@ class TargetResolver:
                 return
 
     def _transactions_in(
-        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: Source, file: str
+        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: StoredSource, file: str
     ) -> Iterator[_Transaction]:
         """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
@@ -546,7 +544,7 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
             return parse_single_gtid(Flavor.MYSQL, target.gtid)[1](change.since.executed)
         return bool(target.gtid or target.position) and change.since.executed >= executed
 
-    unlogged, known, latest = unlogged_gtids(state), imports_in(state.metadata), GtidSet()
+    unlogged, known, latest = state.unlogged, imports_in(state.metadata), GtidSet()
     for change in [*known, *(change for change in imports_in(end.metadata) if change not in known)]:
         if change.history != state.metadata.reset_file:
             continue
@@ -572,17 +570,11 @@ def _lacks(holds: Callable[[ExecutedSet], bool], obj: ObjectMetadata) -> bool:
     return executed is None or not holds(executed)
 
 
-def _next_gtids(before: ExecutedSet | None, after: ExecutedSet | None, source: Source) -> Iterator[str]:
+def _next_gtids(before: ExecutedSet | None, after: ExecutedSet | None, source: StoredSource) -> Iterator[str]:
     """Yield, for each server but `source` that wrote between two states, the lowest GTID that it can have used."""
-    if isinstance(after, GtidSet):
-        for (uuid, tag), numbers in (after - before if isinstance(before, GtidSet) else after).sources():
-            if format_uuid(uuid) != source.server_uuid:
-                yield ":".join(filter(None, (format_uuid(uuid), tag, str(next(iter(numbers))[0]))))
-    elif isinstance(after, MariadbState):
-        for domain, server, last in after:
-            had = before.last_sequence(domain, server) or 0 if isinstance(before, MariadbState) else 0
-            if server != source.server_id and last > had:
-                yield f"{domain}-{server}-{had + 1}"
+    if after is not None:
+        own = (source.server_uuid, str(source.server_id))
+        yield from (gtid for writer, gtid in after.first_beyond(before) if writer not in own)
 
 
 def _first_start(obj: ObjectMetadata) -> int:

@@ -11,7 +11,7 @@ import numpy as np
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, headers_in
-from kingbus_node.binlog.gtid import GtidSet, format_uuid
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import Events
 from kingbus_node.store.entry import Flag, Kind, decode
@@ -31,20 +31,18 @@ def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -
             uuids.add(source.server_uuid)
     if isinstance(state.executed, MariadbState):
         return ids | {gtid.server for gtid in state.executed}
-    if not isinstance(state.executed, GtidSet):
-        return ids
     # Only its events tell the id of a server that wrote through a source. Those in purged files cannot be served.
-    served = state.executed - state.purged if isinstance(state.purged, GtidSet) else state.executed
-    holders = set()
-    for uuid in {uuid for (uuid, _), _ in served.sources() if format_uuid(uuid) not in uuids}:
-        holders.add(_last_start_without(catalog, state.index, _has(served.only(uuid))))
+    served = GtidSet.expect(state.executed).beyond(state.purged)
+    holders = {
+        _last_start_without(catalog, state.index, _has(served.written_by(uuid))) for uuid in served.writers() - uuids
+    }
     for index in filter(None, holders):
         ids |= _ids_in_object(catalog, index, state.index)
     return ids
 
 
 def _has(gtids: GtidSet) -> Callable[[LogState], bool]:
-    return lambda state: isinstance(state.executed, GtidSet) and state.executed >= gtids
+    return lambda state: not gtids.beyond(state.executed)
 
 
 def _is_from(file: int) -> Callable[[LogState], bool]:

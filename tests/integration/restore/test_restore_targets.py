@@ -17,7 +17,7 @@ from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget
 from kingbus_node.restore.writers import reserved_server_ids
 from kingbus_node.source.metadata import unlogged_gtids

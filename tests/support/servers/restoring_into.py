@@ -18,12 +18,13 @@ from kingbus_node.config.loader import load_archive_config
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.restore.into import RestoreInto
-from kingbus_node.restore.plan import Request
+from kingbus_node.restore.plan import RestoreRequest
 from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreTarget
 from kingbus_node.util.addresses import Address
 from support.commands import KINGBUS, run
@@ -50,8 +51,8 @@ def reason(call, *arguments, **options) -> Reason:
 class Watcher(Observer):
     """An observer that passes each report of progress to a function, which may raise to interrupt the restore."""
 
-    def __init__(self, on_progress: Callable[[str, int, int], None] | None = None) -> None:
-        super().__init__()
+    def __init__(self, on_progress: Callable[[str, int, int], None] | None = None, *, dry_run: bool = False) -> None:
+        super().__init__(dry_run=dry_run)
         self.progress = on_progress or (lambda *_: None)
 
 
@@ -91,14 +92,15 @@ class ArchivedSource:
         """Restore in this process, so that a refusal has its reason. Return the notes, or for `dry_run` the plan."""
         config = load_archive_config(self.config)
         target = RestoreTarget(gtid=before, before=bool(before))
+        observer = Watcher(on_progress, dry_run=dry_run)
         with (
             tempfile.TemporaryDirectory(dir=self.directory) as temp,
             mock.patch.dict(os.environ, PATH=self.environment["PATH"]),
             closing(Restore(open_archive(config.archive), Path(temp) / "log", config.archive.cache, target)) as restore,
             closing(
-                DbaSession(Login.read(self.login), Address("127.0.0.1", server.port), Watcher(on_progress))
+                DbaSession(Login.read(self.login), Address("127.0.0.1", server.port), observer, job=Job.FILL)
             ) as session,
         ):
             into = RestoreInto(restore, session)
-            plan = into.plan(Request(**request), dry_run=dry_run)
+            plan = into.plan(RestoreRequest(**request))
             return plan if dry_run else into.run(plan, config.serve, listen, Path(temp))

@@ -28,7 +28,7 @@ from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreTarget
 from kingbus_node.source.imports import Checkpoint, unlogged_changes
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile

@@ -13,7 +13,7 @@ from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.script import restore_script
 from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget
 from kingbus_node.store.errors import StoreError
 

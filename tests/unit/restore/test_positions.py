@@ -13,7 +13,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.provision.source_binlog import served_position
 from kingbus_node.restore.script import restore_script
 from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.server import NotArchivedError, Restore
+from kingbus_node.restore.served_log import NotArchivedError, Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget
 from kingbus_node.store.state import CurrentFile, LogState
 

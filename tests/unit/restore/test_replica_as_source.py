@@ -9,7 +9,7 @@ from unit.restore.histories import BEGIN, MINUTE, archived, gtids_up_to, restore
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget, TargetResolver
 from kingbus_node.restore.writers import reserved_server_ids
 

@@ -14,7 +14,7 @@ from kingbus_node.archive.format import ObjectMetadata
 from kingbus_node.archive.verify import Verification, format_time
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.server import Restore
+from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget, TargetResolver
 
 

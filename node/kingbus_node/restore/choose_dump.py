@@ -15,13 +15,13 @@ from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.dump_file import DumpFile
 from kingbus_node.provision.fill import SqlDump
-from kingbus_node.restore.server import Restore
-from kingbus_node.restore.start import Start, find_replay_start, has_passed
+from kingbus_node.restore.served_log import Restore
+from kingbus_node.restore.start import ReplayStart, find_replay_start, has_passed
 
 
 def choose_dump(
     restore: Restore, session: DbaSession, wanted: str | None, skipped: Collection[str]
-) -> tuple[SqlDump, Start]:
+) -> tuple[SqlDump, ReplayStart]:
     """Return the `wanted` backup, or the newest dump that has none of the `skipped` GTIDs and leads to the target, and
     the start of its replay. Raises OperationError and StoreError.
     """
@@ -32,13 +32,13 @@ def choose_dump(
                 "Use a backup that `kingbus backup create` took",
                 Reason.BACKUP,
             )
-        file = DumpFile.inspect(Path(wanted), session.flavor, session.tick)
+        file = DumpFile.inspect(Path(wanted), session.dialect.flavor, session.tick)
         if () < file.version < (8,):  # an older server may well load a later one's file
             check_series(session, wanted, file.version, Reason.BACKUP)
         dump = SqlDump(file.path.name, file.size, None, file.chunks, file.version)
         return dump, _start(restore, file.gtids, wanted, skipped)
 
-    def find_start(item: ListedBackup, backup: Backup) -> Start:
+    def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
         if item.range is None:
             raise unusable(item)
         if backup.anchor is None and restore.state.metadata.by_position:
@@ -65,7 +65,7 @@ def choose_dump(
 
 def _start(
     restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str], at: FilePosition | None = None
-) -> Start:
+) -> ReplayStart:
     start = find_replay_start(restore, gtids, name, skipped, at)
     for gtid in skipped:
         if has_passed(restore, start.position, gtid):

@@ -49,7 +49,7 @@ class NotArchivedError(RestoreError):
     """A target after the archive's end. The cluster may still upload it."""
 
 
-class ReplicationAccount(NamedTuple):
+class ListenerAccount(NamedTuple):
     """A login to a restore's listener, and the file or directory that has it."""
 
     user: str
@@ -125,17 +125,16 @@ class Restore:
                 listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self.last + 1))))
                 if listed is None or listed.newest(last.domain):
                     return None
-                before = reader.executed_at_file_start(file.id)
+                before = MariadbState.expect(reader.executed_at_file_start(file.id))
             except RetryLaterError as error:
                 if not _is_unreadable(error):
                     raise
                 return None
-            return before if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
+            return before if before.newest(last.domain) == last else None
 
-        assert isinstance(self.state.executed, MariadbState)
         with self.open_reader() as reader:
             files = [*reader.files()]
-            for last in self.state.executed.position().values():
+            for last in MariadbState.expect(self.state.executed).position().values():
                 if newest := without(last, files[-1]):
                     first = bisect_left(files, True, key=lambda file: bool(without(last, file)))
                     yield last, without(last, files[first]) or newest
@@ -144,16 +143,15 @@ class Restore:
         """Yield each MariaDB domain, if there are several, with the GTID state at its first use. Raises StoreError."""
 
         def has(domain: int, executed: ExecutedSet) -> bool:
-            return isinstance(executed, MariadbState) and executed.newest(domain) is not None
+            return MariadbState.expect(executed).newest(domain) is not None
 
-        assert isinstance(self.state.executed, MariadbState)
-        known = self.state.executed.position()
+        known = MariadbState.expect(self.state.executed).position()
         with self.open_reader() as reader:
             for domain in known if len(known) > 1 else ():
                 try:
                     index = reader.first_entry_where(partial(has, domain))
-                    if index is not None and isinstance(then := reader.state_after(index).executed, MariadbState):
-                        yield domain, then
+                    if index is not None:
+                        yield domain, MariadbState.expect(reader.state_after(index).executed)
                 except RetryLaterError as error:
                     if not _is_unreadable(error):
                         raise
@@ -271,15 +269,15 @@ class Restore:
         raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
 
 
-def one_time_account(directory: Path, user: str) -> ReplicationAccount:
+def one_time_account(directory: Path, user: str) -> ListenerAccount:
     """Create an account with a random password in `directory`."""
-    account = ReplicationAccount(user, secrets.token_hex(16), directory / "users")
+    account = ListenerAccount(user, secrets.token_hex(16), directory / "users")
     account.users_file.mkdir()
     (account.users_file / user).write_text(account.password)
     return account
 
 
-def serve_options(serve: ServeSettings, address: Address, directory: Path, account: ReplicationAccount) -> ServeOptions:
+def serve_options(serve: ServeSettings, address: Address, directory: Path, account: ListenerAccount) -> ServeOptions:
     """Return the options for `Restore.serve`. They have the node's certificate if it is readable here."""
     tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
     return ServeOptions(
