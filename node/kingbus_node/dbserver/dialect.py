@@ -243,6 +243,10 @@ class Dialect:
         """Whether a dump can bring the history of system-versioned tables."""
         return self._mariadb_since(10, 11)
 
+    @property
+    def has_query_attributes(self) -> bool:
+        return self._mysql_since(8, 0, 23)
+
     # Variables
 
     @property

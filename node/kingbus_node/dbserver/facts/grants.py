@@ -100,4 +100,6 @@ def _grant(row: re.Match[str]) -> Grant:
 
 def _unquote(name: str) -> str:
     mark = name[0]
-    return name[1:-1].replace(mark + mark, mark) if mark in "`'\"" else name
+    if mark not in "`'\"" or name[1:-1] == "*":  # a database or table with that name is no wildcard
+        return name
+    return name[1:-1].replace(mark + mark, mark)
