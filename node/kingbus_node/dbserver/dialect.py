@@ -247,6 +247,11 @@ class Dialect:
     def has_query_attributes(self) -> bool:
         return self._mysql_since(8, 0, 23)
 
+    @property
+    def truncates_crashed_binlog(self) -> bool:
+        """Whether recovery cuts off the incomplete event that a crash has left at the end of a binlog file."""
+        return not self.is_mariadb
+
     # Variables
 
     @property
