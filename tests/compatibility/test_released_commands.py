@@ -23,7 +23,7 @@ from support.servers.restoring_into import channels
 
 from compatibility.observe import TIMEOUT
 from compatibility.versions import WITH_BACKUPS, released_environment
-from kingbus_node.dbserver.managed.status import JOURNAL_SCHEMA, PROVISION_LOCK
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, PROVISION_LOCK
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until

@@ -4,16 +4,16 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.access import Access, AccessMode
 from kingbus_node.dbserver.facts.grants import Grants
-from kingbus_node.dbserver.facts.gtids import parse_gtid_owned
+from kingbus_node.dbserver.facts.gtids import ServerGtids, parse_gtid_owned
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.facts.sessions import ServerSession
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.managed.blockers import long_writes
 from kingbus_node.dbserver.managed.requirements import promotion_blockers
-from kingbus_node.dbserver.managed.status import ServerStatus
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 B = "082d8abb-ffc3-11f1-9b29-02fc00000001"
@@ -37,9 +37,9 @@ def test_gtid_owned_is_parsed_as_gtid_set(told: str, meant: str) -> None:
 def test_commit_awaiting_semi_sync_ack_is_not_reported_lost() -> None:
     """The log has a commit before the source gets the acknowledgement; long before, in a large commit group."""
     executed, waiting = GtidSet.parse(f"{A}:1-8"), parse_gtid_owned(f"{A}:10#31:9#30")
-    status = ServerStatus(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", AccessMode.READ_WRITE, executed, committing=waiting)
-    assert status.lost_gtids(GtidSet.parse(f"{A}:1-9")) == ""
-    assert status.lost_gtids(GtidSet.parse(f"{A}:1-11")) == f"{A}:11"
+    gtids = ServerGtids(executed, waiting)
+    assert not compare(gtids, GtidSet.parse(f"{A}:1-9")).missing()
+    assert str(compare(gtids, GtidSet.parse(f"{A}:1-11")).missing()) == f"{A}:11"
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_mariadb_without_slave_monitor_is_refused_by_its_version(version, refu
     variables = Variables({"log_bin": "ON", "log_slave_updates": "ON"})
     root = Grants.parse(["GRANT ALL PRIVILEGES ON *.* TO `root`@`%`"])
     reasons = promotion_blockers(Dialect.of(version), variables, SemiSync(is_installed=True), root)
-    assert list(reasons) == [f"runs MariaDB {version}: expected 10.5.9 or newer"] * refused
+    assert list(reasons) == ([f"runs MariaDB {version}: expected 10.5.9 or newer"] if refused else [])
 
 
 def test_long_writes_are_named_oldest_first_and_without_their_text():
