@@ -252,6 +252,15 @@ class Dialect:
         """Whether recovery cuts off the incomplete event that a crash has left at the end of a binlog file."""
         return not self.is_mariadb
 
+    @property
+    def has_tagged_gtids(self) -> bool:
+        return self._mysql_since(8, 3)
+
+    @property
+    def blocks_binlog_queries(self) -> bool:
+        """Whether SHOW BINARY LOGS and its like hang while commits wait for a semi-sync acknowledgement."""
+        return self.is_mariadb
+
     # Variables
 
     @property
