@@ -53,6 +53,7 @@ class Source:
     position: int = 4
     server_id: int = 1
     domain: int = 0
+    query: bytes = b""  # the body of the QUERY event of MariaDB's transactions, if not an INSERT
     lag: int = 0  # microseconds from a commit until a replica in between has logged it
     commits: list[tuple[str, int]] = field(default_factory=list)
     is_anonymous: bool = False
@@ -107,7 +108,7 @@ class Source:
         query = struct.pack("<IIBHH", 1, 0, 0, 0, 0) + b"\0"
         if self.flavor is Flavor.MARIADB:
             begin = self.event(EventType.MARIADB_GTID, struct.pack("<QIB", number, self.domain, 0) + bytes(6))
-            events = [begin, self.event(EventType.QUERY, query + b"INSERT x")]
+            events = [begin, self.event(EventType.QUERY, self.query or query + b"INSERT x")]
             self.commits.append((f"{self.domain}-1-{number}", at))
         else:
             kind, *name = (
@@ -152,7 +153,7 @@ class _FixedTimes(CommitTimes):
 
 
 @contextmanager
-def archived(flavor: Flavor, plan: list[str | Changes]) -> Iterator[tuple[ArchiveSettings, Source, Path]]:
+def archived(flavor: Flavor, plan: list[str | bytes | Changes]) -> Iterator[tuple[ArchiveSettings, Source, Path]]:
     directory = Path(tempfile.mkdtemp())
     (directory / "bucket").mkdir()
     log, source = Log.open(directory / "log"), Source(flavor)
@@ -172,6 +173,8 @@ def archived(flavor: Flavor, plan: list[str | Changes]) -> Iterator[tuple[Archiv
         match step:
             case dict():
                 write(log, Entry(Kind.STATE, meta=Meta(json=step)))
+            case bytes():
+                source.query = step
             case "one":
                 put(source.batch(1))
             case "three":

@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
-import pytest
+import struct
+from contextlib import closing
 
+import pytest
+from unit.restore.histories import archived
+
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.event_states import event_states
-from kingbus_node.restore.schema_changes import SchemaChange
+from kingbus_node.restore.schema_changes import SchemaChange, schema_changes
+from kingbus_node.restore.select_archive import open_archive
+from kingbus_node.restore.served_log import Restore
+from kingbus_node.restore.target import RestoreTarget
 
 DAILY = "ON SCHEDULE EVERY 1 DAY"
 BEFORE = {("d", "on"): True, ("d", "off"): False}
@@ -47,9 +55,17 @@ def test_status_is_unknown_if_it_depends_on_unknown_earlier_events() -> None:
 
 
 def test_comment_is_read_in_the_statements_sql_mode() -> None:
-    text = r"ALTER EVENT off COMMENT 'C:\' DO SELECT ' ENABLE '"
     no_backslash_escapes = 1 << 20
-    assert event_states([SchemaChange("", "d", text, sql_mode=no_backslash_escapes)], BEFORE) == {("d", "off"): False}
+    variables = struct.pack("<BIBQ", 0, 0, 1, no_backslash_escapes)  # the flags, and the sql_mode
+    query = struct.pack("<IIBHH", 1, 0, 1, 0, len(variables)) + variables + b"d\0"
+    query += rb"ALTER EVENT off COMMENT 'C:\' DO SELECT ' ENABLE '"
+    with (
+        archived(Flavor.MARIADB, [query, "one"]) as (settings, _, directory),
+        closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as restore,
+        restore.open_reader() as reader,
+    ):
+        first = next(iter(reader.files())).start_index
+        assert event_states(schema_changes(reader, first), BEFORE) == {("d", "off"): False}
 
 
 @pytest.mark.parametrize(
