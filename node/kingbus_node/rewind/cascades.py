@@ -1,21 +1,12 @@
-"""Find the foreign keys that change other rows with those of a table. The binlog does not show such changes.
-
-InnoDB's own list of foreign keys is read, because MariaDB's other lists open every table. That list may not tell two
-tables or two keys apart. A key then counts for both tables, and for all columns.
-"""
+"""Decide whether a foreign key has changed other rows with those of a table. The binlog does not show such changes."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from kingbus_node.binlog.invert import MappedTable, RowChange
-from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import quote
-
-_ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
-_LISTED_LENGTH: Final = 193
-"""The characters after which MariaDB's list cuts a name. In a file's name, a Chinese character takes five."""
+from kingbus_node.dbserver.facts.foreign_keys import CascadingKey
 
 
 class Cascade(NamedTuple):
@@ -42,48 +33,13 @@ class Cascade(NamedTuple):
         return [values[position] for position in self.positions]
 
 
-def read_cascades(session: DbaSession, database: str, table: str, columns: Sequence[str]) -> list[Cascade]:
-    """Return the foreign keys with actions, in any database, that may refer to a table. Its `columns` are in lower
-    case. Raises ServerError.
-    """
-    if not session.is_mariadb:
-        view, refers = "information_schema.INNODB_FOREIGN", f"REF_NAME = {quote(f'{database}/{table}')}"
-    elif names := _file_names(session, database, table):
-        cut = ", ".join(quote(name[:_LISTED_LENGTH]) for name in names)
-        view, refers = "information_schema.INNODB_SYS_FOREIGN", f"LEFT(REF_NAME, {_LISTED_LENGTH}) IN ({cut})"
-    else:
+def cascades_of(keys: Sequence[CascadingKey] | None, columns: Sequence[str]) -> list[Cascade]:
+    """Locate the result of `read_cascading_keys` among a table's `columns`, which are in lower case."""
+    if keys is None:
         return [Cascade("other tables (InnoDB's catalogue lacks this one)", (), on_delete=True, on_update=True)]
-    keys = session.connection.query(
-        f"SELECT ID, FOR_NAME, N_COLS, TYPE FROM {view} WHERE {refers} AND TYPE & {_ON_DELETE | _ON_UPDATE}"
-    )
     cascades = []
-    for key, child, count, flags in keys:
-        rows = session.connection.query(f"SELECT REF_COL_NAME FROM {view}_COLS WHERE ID = {quote(str(key))}")
-        referenced = [str(column).lower() for (column,) in rows]
-        # With a column of another key among them, a NULL there would hide the cascade.
-        is_known = len(referenced) == int(count or 0) and set(referenced) <= set(columns)
-        positions = list(map(columns.index, referenced)) if is_known else []
-        actions, name = int(flags or 0), _table_name(session, str(child))
-        cascades.append(Cascade(name, positions, bool(actions & _ON_DELETE), bool(actions & _ON_UPDATE)))
+    for key in keys:
+        is_known = set(key.referenced) <= set(columns)  # or the key is that of another table with a similar name
+        positions = list(map(columns.index, key.referenced)) if is_known else []
+        cascades.append(Cascade(key.child, positions, key.on_delete, key.on_update))
     return cascades
-
-
-def _file_names(session: DbaSession, database: str, table: str) -> list[str]:
-    """Return the names under which MariaDB's InnoDB knows a table: those of its directory and its file."""
-    parts = (f"CAST(CONVERT({quote(part)} USING filename) AS BINARY)" for part in (database, table))
-    encoded = f"CONVERT(CONCAT_WS('/', {', '.join(parts)}) USING utf8mb4)"
-    # A partition's name follows a #. The server appends @@@ to the names of Windows' devices, such as aux.
-    rows = session.connection.query(
-        "SELECT DISTINCT SUBSTRING_INDEX(NAME, '#', 1) FROM information_schema.INNODB_SYS_TABLES "
-        f"WHERE REPLACE(SUBSTRING_INDEX(NAME, '#', 1), '@@@', '') = CONVERT(REPLACE({encoded}, '@@@', '') USING utf8)"
-    )
-    return [str(name) for (name,) in rows]
-
-
-def _table_name(session: DbaSession, listed: str) -> str:
-    """Return a name in InnoDB's list as a user would write it."""
-    parts = listed.split("/", 1)
-    if session.is_mariadb:
-        decode = "SELECT CONVERT(CAST({} AS BINARY) USING filename)"
-        parts = [session.value(decode.format(quote(part))) or part for part in parts]
-    return ".".join(parts)

@@ -20,7 +20,7 @@ from kingbus_node.binlog.table_map import INTEGERS, ColumnType
 from kingbus_node.binlog.values import decode_value, json_text
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote, quote_name
-from kingbus_node.rewind.tables import Field, Table
+from kingbus_node.rewind.tables import Field, RewindableTable
 
 _T = ColumnType
 _NUMBERS: Final = (*INTEGERS, _T.YEAR, _T.DECIMAL)
@@ -38,7 +38,7 @@ _Form: TypeAlias = tuple[str | None, ...]
 class ChangedRows:
     """The rows of one table that some changes have touched: as they were before the first, and are after the last."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: RewindableTable) -> None:
         self.table = table
         self.before: set[bytes] = set()  # the digests of the rows' forms
         self.after: set[bytes] = set()
@@ -72,9 +72,10 @@ class ChangedRows:
         columns = ", ".join(map(_expression, table.fields))
         name = ".".join(quote_name(part or "") for part in table.name)
         select = f"SELECT {columns} FROM {name} FORCE INDEX ({quote_name(table.index)})"
+        locking = " FOR UPDATE" if lock else ""
         with _reading_keys_exactly(session):
             for keys in _batches(self._keys):
-                for row in session.connection.query(f"{select} WHERE {' OR '.join(keys)}{' FOR UPDATE' * lock}"):
+                for row in session.query(f"{select} WHERE {' OR '.join(keys)}{locking}"):
                     rows.add(_digest(tuple(map(_form_of_result, table.fields, row))))
                 session.tick()
         return rows
@@ -83,7 +84,7 @@ class ChangedRows:
 @contextmanager
 def _reading_keys_exactly(session: DbaSession) -> Iterator[None]:
     """Use UTC, in which no hour occurs twice, and accept every date that a column can hold."""
-    ((zone, mode),) = session.connection.query("SELECT @@SESSION.time_zone, @@SESSION.sql_mode")
+    ((zone, mode),) = session.query("SELECT @@SESSION.time_zone, @@SESSION.sql_mode")
     session.connection.run(["SET SESSION time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES'"])
     try:
         yield

@@ -1,7 +1,4 @@
-"""Read from the server what a rewind must know about a table, and refuse a table that cannot be rewound.
-
-No query opens other tables.
-"""
+"""Match a table's definition with its row events, and refuse a table that cannot be rewound."""
 
 from __future__ import annotations
 
@@ -12,9 +9,11 @@ from typing import Final, NamedTuple, Self
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_map import Column, ColumnType
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import quote, quote_name
-from kingbus_node.rewind.cascades import Cascade, read_cascades
+from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.facts.foreign_keys import read_cascading_keys
+from kingbus_node.dbserver.facts.tables import TableColumn, TableDefinition, read_table
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.rewind.cascades import Cascade, cascades_of
 from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.transactions import Transaction
 
@@ -32,8 +31,6 @@ _LOGGED_AS: Final = {
     **{kind: kind.name.lower() for kind in (_T.ENUM, _T.SET, _T.JSON)},
 }
 """The DATA_TYPE of the columns that are not strings of bytes."""
-_MYSQL_GENERATES_KEYS: Final = (8, 0, 30)
-_MARIADB_IGNORES_INDEXES: Final = (10, 6)
 
 
 class Field(NamedTuple):
@@ -47,7 +44,7 @@ class Field(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class RewindableTable:
     """A table whose rows can be found and changed by a unique key, inside a transaction."""
 
     name: TableName
@@ -55,21 +52,18 @@ class Table:
     index: str  # the name of that key
     key: Sequence[Field]
     cascades: Sequence[Cascade]
-    has_triggers: bool  # that the applier could run: MySQL's never does
     depends_on_time_zone: bool  # MariaDB computes a stored column from a TIMESTAMP, and does not log its old value
 
     @classmethod
-    def read(cls, session: DbaSession, maps: Mapping[MappedTable, Transaction]) -> Self:
+    def read(cls, server: Queries, maps: Mapping[MappedTable, Transaction]) -> Self:
         """Describe one table, given each way in which events describe it, and the first transaction to do so.
 
         Raises CannotRewindError and ServerError.
         """
         mapped, transaction = next(iter(maps.items()))
         name = mapped.map.name
-        database, table = name.database or "", name.table or ""
-        where = f"TABLE_SCHEMA = {quote(database)} AND TABLE_NAME = {quote(table)}"
-        _check_kind(session, where, name, transaction)
-        columns, indexes = _read_columns(session, where), _read_unique_indexes(session, where)
+        definition = _checked_definition(server, name, transaction)
+        columns, indexes = definition.columns, definition.unique_indexes
         for described, user in maps.items():
             _check_columns(described, columns, sum(index.is_hash for index in indexes), user)
         fields = {
@@ -82,104 +76,54 @@ class Table:
             raise transaction.cannot_undo(
                 Obstacle.NO_KEY, f"changed {name}, which has no primary key and no unique key of NOT NULL columns"
             )
-        triggers = f"EVENT_OBJECT_SCHEMA = {quote(database)} AND EVENT_OBJECT_TABLE = {quote(table)}"
         return cls(
             name,
             list(fields.values()),
             index.name,
             [fields[column] for column in index.columns],
-            read_cascades(session, database, table, [column.name.lower() for column in columns]),
-            session.is_mariadb and bool(session.value(f"SELECT 1 FROM information_schema.TRIGGERS WHERE {triggers}")),
+            cascades_of(read_cascading_keys(server, name), [column.name.lower() for column in columns]),
             _depends_on_time_zone(columns),
         )
 
 
-def _check_kind(session: DbaSession, where: str, name: TableName, transaction: Transaction) -> None:
-    found = session.connection.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {where}")
-    kind, engine = found[0] if found else (None, None)
-    if engine is None:
+def _checked_definition(server: Queries, name: TableName, transaction: Transaction) -> TableDefinition:
+    table = read_table(server, name)
+    if table is None:
         raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which does not exist now")
-    if kind != "BASE TABLE":
-        raise transaction.cannot_undo(Obstacle.TABLE_TYPE, f"changed {name}, whose type is {kind}")
-    if engine != "InnoDB":
-        raise transaction.cannot_undo(Obstacle.NON_TRANSACTIONAL, f"changed {name}, which is {engine}, not InnoDB")
+    if table.kind != "BASE TABLE":
+        raise transaction.cannot_undo(Obstacle.TABLE_TYPE, f"changed {name}, whose type is {table.kind}")
+    if table.engine != "InnoDB":
+        raise transaction.cannot_undo(
+            Obstacle.NON_TRANSACTIONAL, f"changed {name}, which is {table.engine}, not InnoDB"
+        )
+    return table
 
 
-class _Column(NamedTuple):
-    name: str
-    type: str
-    unsigned: bool
-    is_virtual: bool
-    formula: str  # of a generated column, on MariaDB only: its full images may lack the value
-    charset: str
-
-
-def _read_columns(session: DbaSession, where: str) -> list[_Column]:
-    if not session.is_mariadb and session.version >= _MYSQL_GENERATES_KEYS:
-        session.connection.run(["SET SESSION show_gipk_in_create_table_and_information_schema = ON"])
-    rows = session.connection.query(
-        "SELECT COLUMN_NAME, CAST(DATA_TYPE AS CHAR), COLUMN_TYPE LIKE '% unsigned%', "
-        f"EXTRA LIKE '%VIRTUAL GENERATED%', {'GENERATION_EXPRESSION' if session.is_mariadb else 'NULL'}, "
-        "CHARACTER_SET_NAME "
-        f"FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
-    )
-    return [
-        _Column(str(name), str(kind), sign == "1", virtual == "1", formula or "", charset or "binary")
-        for name, kind, sign, virtual, formula, charset in rows
-    ]
-
-
-def _depends_on_time_zone(columns: Sequence[_Column]) -> bool:
-    """Return whether a stored column is computed from a TIMESTAMP, directly or through other generated columns."""
+def _depends_on_time_zone(columns: Sequence[TableColumn]) -> bool:
+    """Return whether a stored column that images may lack is computed from a TIMESTAMP, directly or not."""
     local = [column for column in columns if column.type == "timestamp"]
     for source in local:  # the list grows
         name = quote_name(source.name).lower()
         local += [column for column in columns if name in column.formula.lower() and column not in local]
-    return any(column.formula and not column.is_virtual for column in local)
+    return any(not column.is_always_logged and not column.is_virtual for column in local)
 
 
-def _check_columns(mapped: MappedTable, columns: Sequence[_Column], hidden: int, transaction: Transaction) -> None:
+def _check_columns(mapped: MappedTable, columns: Sequence[TableColumn], hidden: int, transaction: Transaction) -> None:
     """Check that the events have `columns`, followed by that many `hidden` ones."""
     name = mapped.map.name
     if len(mapped.map.columns) != len(columns) + hidden or not all(map(_is_same, mapped.map.columns, columns)):
         raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
-    if any(position in mapped.absent and not column.formula for position, column in enumerate(columns)):
+    if any(position in mapped.absent and column.is_always_logged for position, column in enumerate(columns)):
         raise transaction.cannot_undo(Obstacle.ROW_IMAGE, f"changed {name} while binlog_row_image was not FULL")
 
 
-def _is_same(logged: Column, column: _Column) -> bool:
+def _is_same(logged: Column, column: TableColumn) -> bool:
     kind = column.type if column.type in _LOGGED_AS.values() else None
     return _LOGGED_AS.get(logged.type) == kind and logged.name in (None, column.name)
 
 
-def _field(position: int, column: _Column, logged: Column) -> Field:
+def _field(position: int, column: TableColumn, logged: Column) -> Field:
     padded_to = logged.width if column.charset == "binary" else 0
     return Field(
         position, column.name, replace(logged, unsigned=column.unsigned, members=()), column.charset, padded_to
     )
-
-
-class _Index(NamedTuple):
-    name: str
-    columns: Sequence[str]  # in lower case; '' for an expression
-    is_hash: bool  # MariaDB keeps the hash of long values in a hidden column
-    finds_rows: bool
-
-
-def _read_unique_indexes(session: DbaSession, where: str) -> list[_Index]:
-    """Return the unique indexes, with the primary key first."""
-    if session.is_mariadb:
-        visible = "IGNORED = 'NO'" if session.version >= _MARIADB_IGNORES_INDEXES else "TRUE"
-    else:
-        visible = "IS_VISIBLE = 'YES'"
-    rows = session.connection.query(
-        f"SELECT INDEX_NAME, COLUMN_NAME, INDEX_TYPE = 'HASH', NULLABLE = '' AND {visible} "
-        f"FROM information_schema.STATISTICS WHERE {where} AND NON_UNIQUE = 0 "
-        "ORDER BY INDEX_NAME <> 'PRIMARY', INDEX_NAME, SEQ_IN_INDEX"
-    )
-    indexes: dict[str | None, _Index] = {}
-    for name, column, is_hash, usable in rows:
-        index = indexes.get(name) or _Index(str(name), (), is_hash == "1", is_hash == "0")
-        columns = (*index.columns, (column or "").lower())
-        indexes[name] = index._replace(columns=columns, finds_rows=index.finds_rows and usable == "1")
-    return list(indexes.values())

@@ -124,7 +124,7 @@ class _TransactionReader:
             self._start(gtid_text(event, self._checksum) or "")
             self._begun = code == _E.MARIADB_GTID and not MariadbGtidEvent.parse(event, self._checksum).standalone
         else:
-            self._add_content(event[: len(event) - CHECKSUM_LENGTH * self._checksum])
+            self._add_content(event[:-CHECKSUM_LENGTH] if self._checksum else event)
 
     def expect_end(self) -> None:
         if self._open is not None:

@@ -7,10 +7,10 @@ committed, so no setting and no fault of the applier can lead to a wrong result 
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Self
 
 from kingbus_node.binlog.build import fix_format_description
@@ -18,17 +18,24 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events
 from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.row_events import (
+    CLOSING_STATEMENT,
+    binlog_statement,
+    opening_statements,
+    read_row_event_settings,
+)
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.facts.tables import has_triggers
 from kingbus_node.rewind.compare import ChangedRows
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
-from kingbus_node.rewind.tables import Table
+from kingbus_node.rewind.tables import RewindableTable
 from kingbus_node.rewind.transactions import Transaction
 
 _EVENT_BYTES: Final = 256 << 10
 _PACKET_OVERHEAD: Final = 64  # bytes for a packet's header, and for the command
 _END_TIMEOUT: Final = 600.0  # seconds; a rollback takes longer than the changes did
-_CLOSING: Final = "SET SESSION autocommit = 1, foreign_key_checks = 1, timestamp = DEFAULT"  # events set these
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +64,10 @@ class Undo:
         _check_settings(session, tables)
         description = fix_format_description(transactions[-1].format_description, zero_create_timestamp=True)
         checksum = FormatDescription.parse(description).checksum is ChecksumAlgorithm.CRC32
-        events = inverse_events(changes, session.flavor, checksum=checksum, size=_EVENT_BYTES)
-        opening = [_binlog_statement(description)]
-        if not session.is_mariadb:  # the description leaves gtid_next waiting for a GTID event
-            opening.append("SET SESSION gtid_next = AUTOMATIC, rbr_exec_mode = STRICT")
+        events = inverse_events(changes, session.dialect.flavor, checksum=checksum, size=_EVENT_BYTES)
+        opening = opening_statements(session.dialect, description)
         session.connection.run(opening)  # fails if the account may not run BINLOG statements
-        undo = cls(len(changes), opening, list(map(_binlog_statement, events)), tables)
+        undo = cls(len(changes), opening, list(map(binlog_statement, events)), tables)
         undo._check_size(session)
         undo._check_rows(session, lock=False)
         return undo
@@ -83,17 +88,15 @@ class Undo:
         try:
             # Without autocommit, no statement commits even if the applier has rolled back and hidden its error.
             session.run(*self._opening, "SET SESSION autocommit = 0", "START TRANSACTION")
-            if not session.dry_run:
-                self._check_rows(session, lock=True)
+            session.after_changes(partial(self._check_rows, session, lock=True))
             self._run_inverse(session)
-            if not session.dry_run:
-                self._check_result(session)
+            session.after_changes(partial(self._check_result, session))
             session.run(*ending, timeout=_END_TIMEOUT)
         except BaseException:
             with suppress(ServerError):  # a server that loses the connection rolls back by itself
-                session.run("ROLLBACK", _CLOSING, timeout=_END_TIMEOUT)
+                session.run("ROLLBACK", CLOSING_STATEMENT, timeout=_END_TIMEOUT)
             raise
-        session.run(_CLOSING)
+        session.run(CLOSING_STATEMENT)
 
     def _check_size(self, session: DbaSession) -> None:
         needed = max(map(len, self._statements)) + _PACKET_OVERHEAD
@@ -121,8 +124,8 @@ class Undo:
                     f"{session.address} could not undo a change, and has undone none: {error}", Obstacle.NOT_APPLIED
                 ) from error
             session.tick()
-            if not session.dry_run:
-                session.observer.progress("Undone", done, len(self._statements), "events")
+            report = partial(session.observer.progress, "Undone", done, len(self._statements), "events")
+            session.after_changes(report)
 
     def _check_result(self, session: DbaSession) -> None:
         for rows in self._tables:
@@ -134,17 +137,13 @@ class Undo:
                 )
 
 
-def _binlog_statement(events: bytes) -> str:
-    return f"BINLOG '{base64.b64encode(events).decode()}'"
-
-
 def _changed_rows(session: DbaSession, transactions: Sequence[Transaction]) -> list[ChangedRows]:
     """Check each change against its table and against the changes before it, and return the rows of each table."""
     maps: dict[TableName, dict[MappedTable, Transaction]] = {}
     for transaction in transactions:
         for change in transaction.changes:
             maps.setdefault(change.table.map.name, {}).setdefault(change.table, transaction)
-    tables = {name: ChangedRows(Table.read(session, described)) for name, described in maps.items()}
+    tables = {name: ChangedRows(RewindableTable.read(session, described)) for name, described in maps.items()}
     for transaction in transactions:
         for change in transaction.changes:
             rows = tables[change.table.map.name]
@@ -157,7 +156,7 @@ def _changed_rows(session: DbaSession, transactions: Sequence[Transaction]) -> l
     return list(tables.values())
 
 
-def _check_change(table: Table, change: RowChange, transaction: Transaction) -> None:
+def _check_change(table: RewindableTable, change: RowChange, transaction: Transaction) -> None:
     """Refuse a change that has overwritten more than its images show."""
     if table.depends_on_time_zone and change.before is not None:
         raise transaction.cannot_undo(
@@ -174,8 +173,8 @@ def _check_change(table: Table, change: RowChange, transaction: Transaction) -> 
 
 
 def _check_binlog_filters(session: DbaSession) -> None:
-    show = "SHOW BINARY LOG STATUS" if not session.is_mariadb and session.version >= (8, 2) else "SHOW MASTER STATUS"
-    if any(row["Binlog_Do_DB"] or row["Binlog_Ignore_DB"] for row in session.connection.table(show)):
+    status = read_binlog_status(session)
+    if status is not None and status.filters:
         raise CannotRewindError(
             f"{session.address} has binlog-do-db or binlog-ignore-db, so its binlog may lack a part of a transaction",
             Obstacle.BINLOG_FILTER,
@@ -184,21 +183,19 @@ def _check_binlog_filters(session: DbaSession) -> None:
 
 def _check_settings(session: DbaSession, tables: Sequence[ChangedRows]) -> None:
     """Refuse the settings whose effects reach beyond the rows that are compared."""
-    if not session.is_mariadb:  # MySQL's BINLOG statements use none of the following
-        return
-    variables = session.variables()
-    if variables.get("replicate_rewrite_db"):
+    settings = read_row_event_settings(session)
+    if settings.rewrites_databases:
         raise CannotRewindError(
             f"replicate_rewrite_db on {session.address} could send the rewind to another database. Restart the server "
-            "without that option",  # BINLOG statements keep its value at startup
+            "without that option",
             Obstacle.SETTINGS,
         )
-    if variables["slave_exec_mode"] != "STRICT":
+    if settings.overwrites_rows:
         raise CannotRewindError(
             f"slave_exec_mode on {session.address} lets an undone delete overwrite another row. Set it to STRICT",
             Obstacle.SETTINGS,
         )
-    if variables["slave_run_triggers_for_rbr"] == "ENFORCE" and any(rows.table.has_triggers for rows in tables):
+    if settings.runs_triggers and any(has_triggers(session, rows.table.name) for rows in tables):
         raise CannotRewindError(
             f"slave_run_triggers_for_rbr on {session.address} would run triggers during the rewind. Set it to NO",
             Obstacle.SETTINGS,

@@ -1,0 +1,77 @@
+"""The foreign keys that change other rows with those of a table, by CASCADE or SET NULL.
+
+InnoDB's own list of foreign keys is read, because MariaDB's other lists open every table. That list may not tell two
+tables or two keys apart. A key then counts for both tables, and its columns are unknown.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.queries import Queries
+
+_ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
+_LISTED_LENGTH: Final = 193
+"""The characters after which MariaDB's list cuts a name. In a file's name, a Chinese character takes five."""
+
+
+@dataclass(frozen=True, slots=True)
+class CascadingKey:
+    child: str  # the table whose rows it changes, as a user would write it
+    referenced: tuple[str, ...]  # the columns that it refers to, in lower case; none if they are unknown
+    on_delete: bool
+    on_update: bool
+
+
+def read_cascading_keys(server: Queries, parent: TableName) -> tuple[CascadingKey, ...] | None:
+    """Return the keys, in any database, that may refer to `parent`; None if InnoDB's catalogue lacks that table."""
+    database, table = parent.database or "", parent.table or ""
+    if not server.dialect.is_mariadb:
+        view, refers = "information_schema.INNODB_FOREIGN", f"REF_NAME = {quote(f'{database}/{table}')}"
+    elif names := _file_names(server, database, table):
+        cut = ", ".join(quote(name[:_LISTED_LENGTH]) for name in names)
+        view, refers = "information_schema.INNODB_SYS_FOREIGN", f"LEFT(REF_NAME, {_LISTED_LENGTH}) IN ({cut})"
+    else:
+        return None
+    rows = server.query(
+        f"SELECT ID, FOR_NAME, N_COLS, TYPE FROM {view} WHERE {refers} AND TYPE & {_ON_DELETE | _ON_UPDATE}"
+    )
+    return tuple(
+        CascadingKey(
+            child=_table_name(server, str(child)),
+            referenced=_referenced_columns(server, view, str(key), int(count or 0)),
+            on_delete=bool(int(actions or 0) & _ON_DELETE),
+            on_update=bool(int(actions or 0) & _ON_UPDATE),
+        )
+        for key, child, count, actions in rows
+    )
+
+
+def _referenced_columns(server: Queries, view: str, key: str, count: int) -> tuple[str, ...]:
+    """Return the `count` columns that a key refers to; none if they are mixed up with those of another key."""
+    rows = server.query(f"SELECT REF_COL_NAME FROM {view}_COLS WHERE ID = {quote(key)}")
+    return tuple(str(column).lower() for (column,) in rows) if len(rows) == count else ()
+
+
+def _file_names(server: Queries, database: str, table: str) -> list[str]:
+    """Return the names under which MariaDB's InnoDB knows a table: those of its directory and its file."""
+    parts = (f"CAST(CONVERT({quote(part)} USING filename) AS BINARY)" for part in (database, table))
+    encoded = f"CONVERT(CONCAT_WS('/', {', '.join(parts)}) USING utf8mb4)"
+    # A partition's name follows a #. The server appends @@@ to the names of Windows' devices, such as aux.
+    rows = server.query(
+        "SELECT DISTINCT SUBSTRING_INDEX(NAME, '#', 1) FROM information_schema.INNODB_SYS_TABLES "
+        f"WHERE REPLACE(SUBSTRING_INDEX(NAME, '#', 1), '@@@', '') = CONVERT(REPLACE({encoded}, '@@@', '') USING utf8)"
+    )
+    return [str(name) for (name,) in rows]
+
+
+def _table_name(server: Queries, listed: str) -> str:
+    """Return a name in InnoDB's list as a user would write it."""
+    parts = listed.split("/", 1)
+    if server.dialect.is_mariadb:
+        decode = "SELECT CONVERT(CAST({} AS BINARY) USING filename)"
+        parts = [server.value(decode.format(quote(part))) or part for part in parts]
+    return ".".join(parts)
