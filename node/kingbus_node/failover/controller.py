@@ -105,7 +105,7 @@ class FailoverController:
         step = None if promotion is None else self._progress(promotion.number).activity or "starting"
         status = seen.status(source)
         is_named = is_primary(seen.config, seen.metadata, str(source))
-        is_open = is_named and (status is None or status.access_mode is AccessMode.READ_WRITE)
+        is_open = is_named and (status is None or status.access.mode is AccessMode.READ_WRITE)
         return Primary(
             server=str(source),
             open=None if seen.poll(source).failed else is_open,
@@ -182,7 +182,7 @@ class FailoverController:
         """Return whether the source is writable and being read. Polls again: it may have failed since the last poll."""
         try:
             with self._topology.connect(source) as server:
-                return server.poll().access_mode is AccessMode.READ_WRITE and self._ingest.status().error is None
+                return server.poll().access.mode is AccessMode.READ_WRITE and self._ingest.status().error is None
         except ServerError:
             return False
 

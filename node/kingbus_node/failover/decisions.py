@@ -7,7 +7,7 @@ from enum import Enum, auto
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.observation import Observation, may_change
 from kingbus_node.failover.protection import Reason, is_repointing, why_starts_unfenced
 from kingbus_node.source.metadata import source_identity
@@ -41,9 +41,9 @@ def decide_source(seen: Observation) -> SourceDecision:
         return SourceDecision(problem=f"{text}. If it is still the source, run `kingbus source start`")
     if not metadata.settings.accept_missing and (lost := seen.poll(source).lost_gtids):
         text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
-        action = None if status.access_mode is AccessMode.FENCED else SourceAction.FENCE
+        action = None if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
         return SourceDecision(action, problem=f"{text}. It is fenced: run `kingbus source promote`")
-    if status.access_mode is AccessMode.READ_WRITE:
+    if status.access.mode is AccessMode.READ_WRITE:
         is_lax = not status.semi_sync_enforced and seen.reader.state is SourceState.CONNECTED
         return SourceDecision(SourceAction.ENFORCE_SEMI_SYNC if is_lax else None, takes_writes=True)
     if status.upstream is not None and str(source) not in metadata.next_sources:
@@ -74,13 +74,13 @@ def decide_replica(seen: Observation, endpoint: Address, *, may_have_clients: bo
     status = seen.status(endpoint)
     if status is None or endpoint == seen.source:
         return None
-    if status.identity == source_identity(seen.state):
+    if status.identity.key == source_identity(seen.state):
         return None  # it may be the source under another name
     if not may_have_clients and _has_correct_mode(seen, endpoint, status):
         return None
     if not seen.needs_fencing(endpoint, status):
         action = ReplicaAction.MAKE_READ_ONLY
-    elif may_have_clients or status.access_mode is not AccessMode.FENCED:
+    elif may_have_clients or status.access.mode is not AccessMode.FENCED:
         action = ReplicaAction.FENCE
     else:
         action = ReplicaAction.STOP_WRITES
@@ -88,28 +88,28 @@ def decide_replica(seen: Observation, endpoint: Address, *, may_have_clients: bo
     return ReplicaDecision(action, is_left_over, is_left_over and _needs_restart(seen, endpoint))
 
 
-def _has_correct_mode(seen: Observation, endpoint: Address, status: ServerStatus) -> bool:
-    if status.unfinished and status.read_only:
+def _has_correct_mode(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
+    if status.unfinished and status.access.is_read_only:
         return True  # fencing would kill the command's session, and unfencing would show half of its work
     if seen.needs_fencing(endpoint, status):
         return (
-            status.access_mode is AccessMode.FENCED
+            status.access.mode is AccessMode.FENCED
             and not status.scheduler_on
-            and (status.read_only or status.commits_waiting)
+            and (status.access.is_read_only or status.commits_waiting)
         )
     if status.upstream is None or not may_change(seen.config, seen.state, endpoint, status):
         return True
     if _is_left_over(seen, endpoint, status):
         return False
     stays_fenced = seen.is_detached(status) or bool(status.upstream.problem)
-    return status.access_mode is AccessMode.READ_ONLY or (status.access_mode is AccessMode.FENCED and stays_fenced)
+    return status.access.mode is AccessMode.READ_ONLY or (status.access.mode is AccessMode.FENCED and stays_fenced)
 
 
-def _is_left_over(seen: Observation, endpoint: Address, status: ServerStatus) -> bool:
+def _is_left_over(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
     """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""
     if status.upstream is None:
         return False
-    return status.semi_sync or (not status.upstream.running and _needs_restart(seen, endpoint))
+    return status.semi_sync.is_enabled or (not status.upstream.running and _needs_restart(seen, endpoint))
 
 
 def _needs_restart(seen: Observation, endpoint: Address) -> bool:
@@ -126,13 +126,13 @@ def skipping_replicas(seen: Observation) -> list[str]:
         if endpoint != seen.source
         and source is not None
         and (status := poll.current) is not None
-        and status.flavor is Flavor.MARIADB
+        and status.dialect.flavor is Flavor.MARIADB
         and status.upstream is not None
-        and status.server_id == source.server_id
+        and status.identity.server_id == source.identity.server_id
     ]
 
 
-def protected_servers(seen: Observation, status: ServerStatus, *, has_lapsed: bool) -> list[str]:
+def protected_servers(seen: Observation, status: PolledServer, *, has_lapsed: bool) -> list[str]:
     """Return the new value of `Metadata.protected`. `status` is the source's. `has_lapsed`: since the poll before, a
     commit has returned to its client without an acknowledgement.
     """

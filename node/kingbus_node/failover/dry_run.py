@@ -10,7 +10,7 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.executor import RecordingExecutor
 from kingbus_node.dbserver.managed.base import ClusterIdentity, ManagedServer
 from kingbus_node.dbserver.managed.connect import managed_server
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.failover.state import Step
@@ -36,7 +36,9 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     seen = topology.observe()
     poll = seen.poll(former)
     source = poll.status or candidate
-    upstream = seen.upstream_for(former, source) or borrowed(Upstream("THIS CLUSTER", 3306, "REPLICATION USER"))
+    upstream = seen.upstream_for(former, source.upstream, has_list=source.has_list) or borrowed(
+        Upstream("THIS CLUSTER", 3306, "REPLICATION USER")
+    )
     events = topology.metadata.event_scheduler
 
     def prepare(server: ManagedServer) -> None:
@@ -48,6 +50,9 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
         server.disable_semi_sync()
         server.replicate(upstream, "PASSWORD", lambda: None)
         server.unfence()
+
+    def statements_of(status: PolledServer, action: Callable[[ManagedServer], object]) -> list[str]:
+        return recorded_statements(status.dialect, action, old_plugin=status.semi_sync.has_old_names)
 
     seconds = {Stage.CHECK: check_seconds, Stage.DRAIN: lag, Stage.APPLY: apply_seconds}
     statements = {
@@ -64,11 +69,13 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     ]
 
 
-def statements_of(status: ServerStatus, action: Callable[[ManagedServer], object]) -> list[str]:
-    """Return the SQL that `action` would send to a server with the flavor and semi-sync plugin of `status`."""
+def recorded_statements(
+    dialect: Dialect, action: Callable[[ManagedServer], object], *, old_plugin: bool = False
+) -> list[str]:
+    """Return the SQL that `action` would send to a server. For `old_plugin`, see `ManagedServer`."""
     statements: list[str] = []
-    recorder = RecordingExecutor(_NotAsked(Dialect(status.flavor, status.version)), statements.extend)
-    action(managed_server(recorder, ClusterIdentity(), old_plugin=status.old_plugin))
+    recorder = RecordingExecutor(_NotAsked(dialect), statements.extend)
+    action(managed_server(recorder, ClusterIdentity(), old_plugin=old_plugin))
     return statements
 
 

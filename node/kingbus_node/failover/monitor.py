@@ -17,7 +17,7 @@ from kingbus_node.dbserver.client.connection import Interrupter
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.connect import connect_admin
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
@@ -36,7 +36,7 @@ MAX_LAG: Final = 10.0
 class LastPoll:
     """A server's last successful poll, and what has happened since."""
 
-    status: ServerStatus | None = None  # None until a poll has succeeded
+    status: PolledServer | None = None  # None until a poll has succeeded
     error: str | None = None  # why polling has failed since then
     at: float = 0.0  # when the poll began, as `time.monotonic`
     refused: bool = False  # `error` is a refusal, such as of the login, so the server is running
@@ -46,7 +46,7 @@ class LastPoll:
     earlier_gtids: ExecutedSet | None = None  # the log's GTIDs at least `MAX_LAG` before that
 
     @property
-    def current(self) -> ServerStatus | None:
+    def current(self) -> PolledServer | None:
         """The server's status, if the last poll succeeded and is not stale."""
         return self.status if self.error is None and not self.is_stale else None
 
@@ -66,12 +66,14 @@ class LastPoll:
     @property
     def is_behind(self) -> bool:
         status, earlier = self.current, self.earlier_gtids
-        if status is None or not earlier or not isinstance(earlier, type(status.executed)):  # or of the other flavor
+        if (
+            status is None or not earlier or not isinstance(earlier, type(status.gtids.executed))
+        ):  # or of the other flavor
             return False
         return bool(status.unapplied_gtids(earlier))
 
 
-MayChange = Callable[[Address, ServerStatus], bool]
+MayChange = Callable[[Address, PolledServer], bool]
 """Returns whether Kingbus may change a server: make it start fenced, and raise its max_connections."""
 
 
@@ -115,8 +117,7 @@ class _Poller:
                 if filters is None:
                     filters = self._filters(status)
                 if filters:
-                    risks, blockers = (*status.risks, *filters), (*status.blockers, *filters)
-                    status = replace(status, is_filtered=True, risks=risks, blockers=blockers)
+                    status = replace(status, binlog_filters=filters, blockers=(*status.blockers, *filters))
                 if problem:
                     status = replace(status, blockers=(*status.blockers, problem))
                 if self._may_change(self._endpoint, status):
@@ -147,9 +148,9 @@ class _Poller:
             samples.popleft()
         return samples[0][1] if now - samples[0][0] >= MAX_LAG else None
 
-    def _filters(self, status: ServerStatus) -> tuple[str, ...] | None:
+    def _filters(self, status: PolledServer) -> tuple[str, ...] | None:
         """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
-        if status.commits_waiting and status.executed == (self.last_poll.status or status).executed:
+        if status.commits_waiting and status.gtids.executed == (self.last_poll.status or status).gtids.executed:
             return None
         with contextlib.suppress(ServerError), connect_admin(self._endpoint, self._settings, self._uuid) as server:
             return server.binlog_filters()

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import Config
-from kingbus_node.dbserver.managed.status import FILTERED, ServerStatus
+from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.protection import (
@@ -59,7 +59,7 @@ class Observation:
     def poll(self, endpoint: Address) -> LastPoll:
         return self.polls.get(endpoint, LastPoll())
 
-    def status(self, endpoint: Address) -> ServerStatus | None:
+    def status(self, endpoint: Address) -> PolledServer | None:
         """Return a server's status, if it has been polled recently and since it was last changed."""
         poll = self.poll(endpoint)
         return None if poll.outdated else poll.current
@@ -82,7 +82,7 @@ class Observation:
     def possible_loss(self) -> str | None:
         """Describe what replacing the source now could lose; None if all commits that clients saw are safe."""
         status = self.poll(self.source).current
-        if status is not None and status.is_filtered:
+        if status is not None and status.binlog_filters:
             return f"{self.source} {FILTERED}: the filtered writes are on no other server"
         if status is not None or self.is_protected:
             return None  # it is up and will be made read-only first, or all its visible commits are in the log
@@ -96,7 +96,7 @@ class Observation:
 
     # A server. Its `status` must be from a poll that ended before this observation was made.
 
-    def errant_gtids(self, status: ServerStatus) -> str:
+    def errant_gtids(self, status: PolledServer) -> str:
         """Return the server's errant transactions: those that are not in the log, as text."""
         executed = self.state.executed
         return "" if executed is None else status.errant_gtids(executed, unlogged_gtids(self.state))
@@ -105,25 +105,25 @@ class Observation:
         """Return whether a replica has connected to its source, and that source is this cluster."""
         return _has_connected_here(self.config, self.state, upstream)
 
-    def was_source(self, endpoint: Address, status: ServerStatus) -> bool:
+    def was_source(self, endpoint: Address, identity: str) -> bool:
         """Return whether this server was once the source. Another server at the same address does not count."""
-        return (status.identity, str(endpoint)) in self.metadata.known_sources.values()
+        return (identity, str(endpoint)) in self.metadata.known_sources.values()
 
-    def why_filtered(self, endpoint: Address, status: ServerStatus) -> str | None:
+    def why_filtered(self, endpoint: Address, status: PolledServer) -> str | None:
         """Return the refusal for a server that is a filtered replica, or None."""
         upstream, own_id = status.upstream, self.config.serve.server_id
         users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
-        found = find_filtered(self.metadata, status.identity, users, self.filtered_users)
+        found = find_filtered(self.metadata, status.identity.key, users, self.filtered_users)
         return None if found is None else found.describe(f"Run `kingbus source rejoin {endpoint} --rebuild`")
 
-    def is_detached(self, status: ServerStatus) -> bool:
+    def is_detached(self, status: PolledServer) -> bool:
         return status.upstream is None or bool(self.errant_gtids(status))
 
-    def needs_fencing(self, endpoint: Address, status: ServerStatus) -> bool:
+    def needs_fencing(self, endpoint: Address, status: PolledServer) -> bool:
         """Return whether a server is an old source that has not become a consistent replica."""
-        return self.is_detached(status) and self.was_source(endpoint, status)
+        return self.is_detached(status) and self.was_source(endpoint, status.identity.key)
 
-    def replicates_here(self, status: ServerStatus) -> bool:
+    def replicates_here(self, status: PolledServer) -> bool:
         return status.upstream is not None and self.is_this_cluster(status.upstream) and not status.upstream.problem
 
     def points_here(self, endpoint: Address, upstream: Upstream) -> bool:
@@ -135,7 +135,7 @@ class Observation:
         own = own_upstream(self.metadata, endpoint)
         return upstream.address in self.nodes or (own is not None and own.address == upstream.address)
 
-    def is_stranded(self, endpoint: Address, status: ServerStatus) -> bool:
+    def is_stranded(self, endpoint: Address, status: PolledServer) -> bool:
         """Return whether a replica of this cluster should be receiving its log, but has no working node."""
         upstream = status.upstream
         if upstream is None or upstream.channels > 1 or not self.is_managed or endpoint == self.source:
@@ -148,11 +148,11 @@ class Observation:
         is_unaware = upstream.receiver is Receiver.CONNECTED and self.nodes.get(upstream.address) is False
         return (upstream.receiver is Receiver.SEARCHING or is_unaware) and self.points_here(endpoint, upstream)
 
-    def upstream_for(self, endpoint: Address, status: ServerStatus) -> Upstream | None:
-        """Return the settings that make a server a replica of this cluster: those that it has, else those that it had,
+    def upstream_for(self, endpoint: Address, current: Upstream | None, *, has_list: bool | None) -> Upstream | None:
+        """Return the settings that make a server a replica of this cluster: its `current` ones, else those that it had,
         else another server's. Those whose user has a table filter by now do not count. None if there are no others.
         """
-        filtered, current = self.filtered_users, status.upstream
+        filtered = self.filtered_users
         if current is not None and current.user not in filtered and self.points_here(endpoint, current):
             return replace(current, options={})
         upstream = own_upstream(self.metadata, endpoint)
@@ -160,7 +160,7 @@ class Observation:
             polled = (poll.current.upstream for poll in self.polls.values() if poll.current is not None)
             others = (shared_upstream(self.metadata), *filter(self.is_this_cluster, polled))
             upstream = next((borrowed(other) for other in others if other and other.user not in filtered), None)
-        return None if upstream is None else usable(upstream, has_list=status.has_list)
+        return None if upstream is None else usable(upstream, has_list=has_list)
 
     # All servers
 
@@ -186,10 +186,10 @@ class Observation:
         if (status := poll.status) is not None:
             if filtered := self.why_filtered(endpoint, status):
                 reasons.insert(0, filtered)
-            others = [other.status.identity for at, other in self.polls.items() if at != endpoint and other.status]
-            if status.identity in (*others, source_identity(self.state)):
+            others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
+            if status.identity.key in (*others, source_identity(self.state)):
                 reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
-        access_mode = None if poll.current is None else poll.current.access_mode.value
+        access_mode = None if poll.current is None else poll.current.access.mode.value
         return Candidate(str(endpoint), not reasons, reasons, access_mode)
 
     def promotable(self) -> list[Address]:
@@ -199,9 +199,9 @@ class Observation:
     def missing_count(self, endpoint: Address) -> int:
         """Return how many of the log's transactions a MySQL server has not applied; 0 if that is unknown."""
         status, log_gtids = self.status(endpoint), self.state.executed
-        if status is None or not isinstance(log_gtids, GtidSet) or not isinstance(status.executed, GtidSet):
+        if status is None or not isinstance(log_gtids, GtidSet) or not isinstance(status.gtids.executed, GtidSet):
             return 0
-        return (log_gtids - status.executed).count
+        return (log_gtids - status.gtids.executed).count
 
     def awaits_repointing(self) -> bool:
         """Return whether no candidate can be promoted now, but one is about to be repointed."""
@@ -213,7 +213,7 @@ class Observation:
         return any(stranded) and not self.promotable()
 
 
-def may_change(config: Config, state: LogState, endpoint: Address, status: ServerStatus) -> bool:
+def may_change(config: Config, state: LogState, endpoint: Address, status: PolledServer) -> bool:
     """Return whether Kingbus may change a server. One that is listed by mistake may belong to another topology."""
     if config.source.failover.mode == "off":
         return False
@@ -228,11 +228,13 @@ def _has_connected_here(config: Config, state: LogState, upstream: Upstream | No
     return is_this_cluster(upstream, state, config.serve.server_id)
 
 
-def _has_foreign_position(state: LogState, status: ServerStatus) -> bool:
+def _has_foreign_position(state: LogState, status: PolledServer) -> bool:
     """Return whether a MariaDB replica has applied only GTIDs that the log lacks. MariaDB knows its source by the
     server_id alone, which another Kingbus cluster may have too.
     """
     log_gtids = state.executed
-    if not isinstance(log_gtids, MariadbState) or not status.applied:
+    if not isinstance(log_gtids, MariadbState) or not status.gtids.applied:
         return False
-    return all((log_gtids.last_sequence(gtid.domain, gtid.server) or 0) < gtid.sequence for gtid in status.applied)
+    return all(
+        (log_gtids.last_sequence(gtid.domain, gtid.server) or 0) < gtid.sequence for gtid in status.gtids.applied
+    )

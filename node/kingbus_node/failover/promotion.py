@@ -233,7 +233,7 @@ class PromotionRunner:
         self, leader_term: LeaderTerm, request: Promotion, source: Address, old: ManagedServer, progress: Progress
     ) -> bool:
         """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
-        if (status := old.poll()).access_mode is AccessMode.READ_WRITE:  # otherwise it is already fenced or read-only
+        if (status := old.poll()).access.mode is AccessMode.READ_WRITE:  # otherwise it is already fenced or read-only
             if self._topology.observe().is_acknowledging(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, old)
             closing = Metadata.writable.to(Writable(str(source), closing=True))

@@ -15,7 +15,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, ServerStatus
+from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.restarts import ignores_persisted_settings
@@ -85,7 +85,7 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     if status is None:
         yield f"cannot be polled: {poll.error}" if poll.failed else _why_silent(poll, "is not responding")
         return
-    if state.flavor not in (None, status.flavor):  # their GTIDs cannot be compared
+    if state.flavor not in (None, status.dialect.flavor):  # their GTIDs cannot be compared
         yield "is not of the source's flavor: MySQL and MariaDB cannot replace each other"
         return
     if state.metadata.by_position:
@@ -107,7 +107,7 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     # Do not advise a server with errant transactions to rejoin, which would be refused.
     if status.upstream is not None or (not errant and log_gtids is not None and status.unapplied_gtids(log_gtids)):
         yield from _replication_problems(endpoint, status, state, server_id)
-    if status.access_mode is AccessMode.READ_WRITE:
+    if status.access.mode is AccessMode.READ_WRITE:
         yield WRITABLE
     if errant:
         yield describe_errant(endpoint, errant)
@@ -121,7 +121,7 @@ def describe_errant(endpoint: Address, errant: str) -> str:
     return f"has errant transactions: {errant}. To undo them, run `kingbus source rejoin {endpoint} --rewind`"
 
 
-def why_not_replica(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
+def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) -> str | None:
     """Return why a server cannot be a replica, or None. A replica silently skips events with its own server_id."""
     if status.unfinished:
         return UNFINISHED
@@ -130,14 +130,14 @@ def why_not_replica(endpoint: Address, status: ServerStatus, state: LogState) ->
             "may lack the source's data: it is not a replica, and neither has GTIDs to compare yet. If it is empty, "
             f"fill it with `kingbus replicas add {endpoint}`"
         )
-    former = source_identities(state).get(status.server_id, status.identity)
-    skips = f"has the same server_id {status.server_id} as"
-    if former != status.identity and former == source_identity(state):
+    former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
+    skips = f"has the same server_id {status.identity.server_id} as"
+    if former != status.identity.key and former == source_identity(state):
         return (
             f"{skips} the source, and would silently skip its transactions. Give it another server_id, and run "
             f"`kingbus source rejoin {endpoint} --rebuild`"
         )
-    if former != status.identity and _lacks_writes_of(former, status, state):
+    if former != status.identity.key and _lacks_writes_of(former, status, state):
         return (
             f"{skips} a former source ({former}), and would silently skip that server's transactions. Run "
             f"`kingbus source rejoin {endpoint} --rebuild`"
@@ -150,17 +150,17 @@ def why_not_replica(endpoint: Address, status: ServerStatus, state: LogState) ->
     return None
 
 
-def _may_be_empty(status: ServerStatus, state: LogState) -> bool:
+def _may_be_empty(status: PolledServer, state: LogState) -> bool:
     """Return whether nothing shows that a server has the source's data, which can be older than the first GTID."""
-    if state.executed is None or state.executed or status.executed or status.upstream is not None:
+    if state.executed is None or state.executed or status.gtids.executed or status.upstream is not None:
         return False
-    return status.identity not in source_identities(state).values()
+    return status.identity.key not in source_identities(state).values()
 
 
-def _lacks_writes_of(identity: str, status: ServerStatus, state: LogState) -> bool:
-    if not (isinstance(state.executed, GtidSet) and isinstance(status.executed, GtidSet)):
+def _lacks_writes_of(identity: str, status: PolledServer, state: LogState) -> bool:
+    if not (isinstance(state.executed, GtidSet) and isinstance(status.gtids.executed, GtidSet)):
         return True
-    return bool((state.executed - status.executed).only(parse_uuid(identity.removeprefix("uuid:"))))
+    return bool((state.executed - status.gtids.executed).only(parse_uuid(identity.removeprefix("uuid:"))))
 
 
 def source_identities(state: LogState) -> dict[str, str]:
@@ -168,20 +168,20 @@ def source_identities(state: LogState) -> dict[str, str]:
     return {server_id: known.identity for server_id, known in state.metadata.known_sources.items()}
 
 
-def why_starts_unfenced(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
+def why_starts_unfenced(endpoint: Address, status: PolledServer, state: LogState) -> str | None:
     """Return why a server might restart unfenced after a crash, and show clients unacknowledged commits."""
     if ignores_persisted_settings(endpoint, status, state.metadata):
         return "restarted writable, because it ignores mysqld-auto.cnf: restart it without --no-defaults"
     if status.starts_fenced or (status.starts_fenced is None and str(endpoint) in state.metadata.starts_fenced):
         return None
     verb = "may" if status.starts_fenced is None else "would"
-    return f"{verb} start unfenced after a crash: {START_FENCED_ADVICE[status.flavor]}"
+    return f"{verb} start unfenced after a crash: {START_FENCED_ADVICE[status.dialect.flavor]}"
 
 
-def _replication_problems(endpoint: Address, status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
+def _replication_problems(endpoint: Address, status: PolledServer, state: LogState, server_id: int) -> Iterator[str]:
     upstream = status.upstream
     if upstream is None:
-        command = "source rejoin" if status.executed or status.applied else "replicas add"
+        command = "source rejoin" if status.gtids.executed or status.gtids.applied else "replicas add"
         yield f"does not replicate from this cluster: make it a replica with `kingbus {command}`"
         return
     if not is_this_cluster(upstream, state, server_id):

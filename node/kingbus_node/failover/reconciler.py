@@ -168,8 +168,8 @@ class TopologyReconciler:
         if status is None:
             return  # keep the state from when it was last reachable
         last_source, last_count = self._unacknowledged
-        self._unacknowledged = str(seen.source), status.unacknowledged
-        has_lapsed = last_source == str(seen.source) and status.unacknowledged > last_count
+        self._unacknowledged = str(seen.source), status.semi_sync.unacknowledged
+        has_lapsed = last_source == str(seen.source) and status.semi_sync.unacknowledged > last_count
         protected = protected_servers(seen, status, has_lapsed=has_lapsed)
         self._topology.record(leader_term, Metadata.protected.to(protected))
 
@@ -219,7 +219,7 @@ class TopologyReconciler:
             return None
         try:
             with self._topology.connect(endpoint) as server:
-                return server.poll().identity == source_identity(self._topology.state)
+                return server.poll().identity.key == source_identity(self._topology.state)
         except Refused as error:
             return str(error)
         except ServerError:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.client.connection import read_user
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
-from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
-from kingbus_node.failover.dry_run import statements_of
+from kingbus_node.failover.dry_run import recorded_statements
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
 from kingbus_node.failover.repoint import await_connected, repoint
@@ -52,28 +52,33 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     if state.flavor is None or state.executed is None or source is None:
         raise CommandRejected("the cluster has read nothing from its source yet: see `kingbus source show`")
     polled, sources = seen.poll(endpoint).current, source_identities(state)
-    if polled is not None and polled.identity != identity:
+    if polled is not None and polled.identity.key != identity:
         raise CommandRejected(
-            f"{endpoint} is the server {polled.identity} for the cluster, but {identity} for this command. Run it on "
-            "a machine where that address leads to the same server"
+            f"{endpoint} is the server {polled.identity.key} for the cluster, but {identity} for this command. Run it "
+            "on a machine where that address leads to the same server"
         )
     if sources.get(server_id) == source or server_id == str(topology.config.serve.server_id):
         raise CommandRejected(f"{endpoint} has the server_id {server_id} of the source or the cluster: give it another")
-    # The command deletes the server's channel, so only the settings that the cluster has stored count.
-    unpolled = ServerStatus(state.flavor, "", server_id, identity, AccessMode.FENCED, state.executed)
-    status, statements, obstacle = replace(polled or unpolled, upstream=None), [], ""
+    statements, obstacle = [], ""
     try:
-        upstream, _ = _upstream(seen, endpoint, status)
-        statements = statements_of(status, lambda server: server.replicate(upstream, "<password>", lambda: None))
+        # The command deletes the server's channel, so only the settings that the cluster has stored count.
+        upstream, _ = _upstream(seen, endpoint, None, has_list=False if polled is None else polled.has_list)
+        dialect = _oldest_managed(state.flavor) if polled is None else polled.dialect
+        statements = recorded_statements(dialect, lambda server: server.replicate(upstream, "<password>", lambda: None))
     except CommandRejected as refusal:
         obstacle = str(refusal)
     settings = topology.settings()
     return RejoinCheck(
-        was_source=seen.was_source(endpoint, status),
+        was_source=seen.was_source(endpoint, identity),
         accounts=sorted({read_user(settings), read_user(admin_settings(settings))}),
         statements=statements,
         obstacle=obstacle,
     )
+
+
+def _oldest_managed(flavor: Flavor) -> Dialect:
+    """Return a dialect for a server that cannot be polled. Every later version understands its replication commands."""
+    return Dialect(flavor, ".".join(map(str, Dialect(flavor, "").oldest_managed)))
 
 
 def refuse_source(topology: Topology, name: object, identity: str) -> None:
@@ -94,7 +99,7 @@ def rejoin_server(
     leader_term.check()
     seen, status = topology.observe_again(leader_term, endpoint, server)
     topology.record_startup(leader_term, endpoint, status)
-    refuse_source(topology, endpoint, status.identity)
+    refuse_source(topology, endpoint, status.identity.key)
     if seen.needs_fencing(endpoint, status) and not status.unfinished:
         server.fence(topology.deadline())
         seen, status = topology.observe_again(leader_term, endpoint, server)
@@ -107,7 +112,7 @@ def rejoin_server(
     if status.backup:
         raise CommandRejected(f"{endpoint} {status.backup}")
     is_configured = seen.replicates_here(status) or seen.is_stranded(endpoint, status)
-    upstream = None if is_configured else _upstream(seen, endpoint, status)
+    upstream = None if is_configured else _upstream(seen, endpoint, status.upstream, has_list=status.has_list)
     try:
         server.set_read_only(topology.deadline())
     except QueryError as error:
@@ -118,7 +123,7 @@ def rejoin_server(
         else:
             text = f"{endpoint} cannot be made read-only because of {server.read_only_blockers()}. End that first"
         raise CommandRejected(text) from error
-    if status.semi_sync:
+    if status.semi_sync.is_enabled:
         server.disable_semi_sync(topology.deadline())
     with topology.repoint_lock:
         if upstream is not None:
@@ -149,9 +154,11 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
         time.sleep(_POLL_INTERVAL)
 
 
-def _upstream(seen: Observation, endpoint: Address, status: ServerStatus) -> tuple[Upstream, str]:
+def _upstream(
+    seen: Observation, endpoint: Address, current: Upstream | None, *, has_list: bool | None
+) -> tuple[Upstream, str]:
     """Return the settings with which the server is to replicate, and its account's password."""
-    upstream = seen.upstream_for(endpoint, status)
+    upstream = seen.upstream_for(endpoint, current, has_list=has_list)
     if upstream is None:
         missing = "no candidate has replicated from this cluster yet with a user that has no table filter"
     elif (password := plaintext_password(seen.config.serve.users_file, upstream.user)) is None:

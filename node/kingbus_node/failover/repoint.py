@@ -14,7 +14,7 @@ from typing import Final
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import ServerError, StillStopping
 from kingbus_node.dbserver.managed.base import ManagedServer
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import is_repointing
@@ -44,7 +44,7 @@ class Repointer:
         self._stranded_since: dict[Address, float] = {}
 
     def check(
-        self, leader_term: LeaderTerm, seen: Observation, endpoint: Address, status: ServerStatus, *, urgent: bool
+        self, leader_term: LeaderTerm, seen: Observation, endpoint: Address, status: PolledServer, *, urgent: bool
     ) -> bool:
         """Repoint the server if it has been stranded for long enough, and return whether it is or was stranded.
         `urgent`: writes are waiting for a candidate. Raises CommandRejected if it reaches no node. A server that is

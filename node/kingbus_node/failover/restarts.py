@@ -1,6 +1,6 @@
 """Pure functions that notice a MySQL server that restarts unfenced, because it runs with ``--no-defaults``.
 
-The cluster metadata holds each server's `ServerStatus.unproven_boot`, and whether it ignored its persisted settings at
+The cluster metadata holds each server's `PolledServer.unproven_boot`, and whether it ignored its persisted settings at
 that start. It does so twice, because leaders of earlier releases maintain only `Metadata.boots`. Their start times are
 late by the duration of a poll, so they also mark a server that merely stalled.
 """
@@ -8,12 +8,12 @@ late by the duration of a poll, so they also mark a server that merely stalled.
 from __future__ import annotations
 
 from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.store.metadata import Boot, Changes, Metadata
 from kingbus_node.util.addresses import Address
 
 
-def ignores_persisted_settings(endpoint: Address, status: ServerStatus, metadata: Metadata) -> bool:
+def ignores_persisted_settings(endpoint: Address, status: PolledServer, metadata: Metadata) -> bool:
     """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
     if status.unproven_boot is None or not status.starts_fenced:
         return False
@@ -25,12 +25,12 @@ def ignores_persisted_settings(endpoint: Address, status: ServerStatus, metadata
     # A late start time is still a moment at which that server ran, so only a later one is another start.
     has_restarted = last == exact or status.unproven_boot > last.time
     if has_restarted and not status.mode_changed:
-        return status.access_mode is not AccessMode.FENCED
+        return status.access.mode is not AccessMode.FENCED
     # No exact time confirms an earlier release's mark. It counts for a source, but blocks no read-only candidate.
-    return last.ignored and (exact is not None or status.access_mode is AccessMode.READ_WRITE)
+    return last.ignored and (exact is not None or status.access.mode is AccessMode.READ_WRITE)
 
 
-def boot_changes(endpoint: Address, status: ServerStatus, metadata: Metadata) -> Changes:
+def boot_changes(endpoint: Address, status: PolledServer, metadata: Metadata) -> Changes:
     """Return the changes to the metadata that record a server's current start."""
     boot = None
     if status.unproven_boot is not None and status.starts_fenced:

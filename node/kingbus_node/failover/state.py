@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kingbus_node.config.schema import Config
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.source import settings
 from kingbus_node.store.metadata import Changes, Metadata
@@ -59,7 +59,7 @@ class Primary:
     warnings: Sequence[str] = ()
 
 
-def event_metadata(source: ServerStatus) -> Changes:
+def event_metadata(source: PolledServer) -> Changes:
     disabled = {} if source.disabled_events is None else Metadata.disabled_events.to(source.disabled_events)
     return Metadata.event_scheduler.to(source.scheduler_on) | disabled
 

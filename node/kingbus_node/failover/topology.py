@@ -14,7 +14,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.connect import connect_admin
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor
 from kingbus_node.failover.nodes import serving_nodes
@@ -110,7 +110,7 @@ class Topology:
             self._monitor = None
             monitor.close()
 
-    def _may_change(self, endpoint: Address, status: ServerStatus) -> bool:
+    def _may_change(self, endpoint: Address, status: PolledServer) -> bool:
         return may_change(self.config, self._log.state, endpoint, status)  # `observe` would wait for the Raft thread
 
     def observe(self) -> Observation:
@@ -133,7 +133,7 @@ class Topology:
 
     def observe_again(
         self, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer
-    ) -> tuple[Observation, ServerStatus]:
+    ) -> tuple[Observation, PolledServer]:
         """Poll a server now, over the connection that would change it. Return an observation with that poll, and the
         poll's result. Raises ServerError or ConsensusError.
         """
@@ -197,7 +197,7 @@ class Topology:
 
         self._ingest.metadata.commit(leader_term, change, "the state of the source")
 
-    def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
+    def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: PolledServer) -> None:
         """Record whether a server starts fenced. Call it before changing the access mode, which hides it on MariaDB."""
 
         def change(metadata: Metadata) -> Changes:
@@ -228,8 +228,8 @@ def with_protected(metadata: Metadata, server: Address) -> Changes:
     return Metadata.protected.to([*dict.fromkeys([*metadata.protected, str(server)])])
 
 
-def with_known_source(metadata: Metadata, source: Address, status: ServerStatus) -> Changes:
+def with_known_source(metadata: Metadata, source: Address, status: PolledServer) -> Changes:
     """Return the metadata change that adds the source, whose poll is `status`, to the known sources."""
     return Metadata.known_sources.to(
-        {**metadata.known_sources, status.server_id: KnownSource(status.identity, str(source))}
+        {**metadata.known_sources, str(status.identity.server_id): KnownSource(status.identity.key, str(source))}
     )

@@ -39,7 +39,7 @@ def test_max_connections_is_raised_only_while_commits_are_stuck(pool, release):
         stuck = admin.poll()
 
         # On a busy server, a commit waits at each poll too, but others have finished since the last one.
-        limit.adjust(admin, replace(stuck, executed=executed_from_json(server.flavor, "")))
+        limit.adjust(admin, replace(stuck, gtids=replace(stuck.gtids, executed=executed_from_json(server.flavor, ""))))
         limit.adjust(admin, stuck)
         assert admin.max_connections() == LIMIT
         limit.adjust(admin, stuck)

@@ -40,13 +40,13 @@ def test_fence_and_make_writable_ignore_session_defaults(
     server = pool.server(SOURCE[flavor])
     server.sql(*accounts(server.binaries), f"SET GLOBAL {default}")
     with closing(connect(server.port, user=APPLICATION, password="")) as client, managed(server, tmp_path) as admin:
-        assert admin.poll().access_mode is AccessMode.READ_WRITE
+        assert admin.poll().access.mode is AccessMode.READ_WRITE
         admin.set_read_only()
         admin.fence()
         with pytest.raises(pymysql.err.OperationalError):
             client.cursor().execute("SELECT 1")
         admin.make_writable()
-        assert admin.poll().access_mode is AccessMode.READ_WRITE
+        assert admin.poll().access.mode is AccessMode.READ_WRITE
 
 
 def test_access_mode_changes_despite_corrupt_mariadb_event_table(pool: Pool, tmp_path: Path) -> None:
@@ -57,9 +57,9 @@ def test_access_mode_changes_despite_corrupt_mariadb_event_table(pool: Pool, tmp
     server.start()
     with managed(server, tmp_path) as admin:
         admin.set_read_only()
-        assert admin.poll().access_mode is AccessMode.READ_ONLY
+        assert admin.poll().access.mode is AccessMode.READ_ONLY
         admin.make_writable(events=True)
-        assert admin.poll().access_mode is AccessMode.READ_WRITE
+        assert admin.poll().access.mode is AccessMode.READ_WRITE
 
 
 @pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])

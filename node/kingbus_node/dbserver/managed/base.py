@@ -35,9 +35,8 @@ from kingbus_node.dbserver.managed.requirements import (
     JUDGED_VARIABLES,
     passes_fence,
     promotion_blockers,
-    semi_sync_risks,
 )
-from kingbus_node.dbserver.managed.status import FILTERED, ServerStatus
+from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
 from kingbus_node.dbserver.markers import has_unfinished_work
 from kingbus_node.util.addresses import Address
@@ -94,7 +93,7 @@ class ManagedServer(ABC):
         old_plugin: bool = False,
         reconnect: Callable[[], tuple[Executor, ClusterIdentity]] | None = None,
     ) -> None:
-        """`old_plugin`: see `ServerStatus.old_plugin`; only for a dry run, which may not be able to ask."""
+        """`old_plugin`: MySQL has rpl_semi_sync_master. Only for a dry run, which may not be able to ask."""
         self._server, self._cluster = server, cluster
         self.dialect = server.dialect
         self._reconnect = reconnect
@@ -141,14 +140,13 @@ class ManagedServer(ABC):
 
     # Polling
 
-    def poll(self, *, is_routine: bool = False) -> ServerStatus:
+    def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
         server, dialect = self._server, self.dialect
         variables = read_variables(server, (*_POLLED_VARIABLES, *dialect.required_for_failover))
         status = read_status(server, ("threads_connected", *SEMI_SYNC_STATUS))
         identity, access = ServerIdentity.of(variables), Access.of(dialect, variables)
         semi_sync = SemiSync.of(variables, status)
-        risks = tuple(semi_sync_risks(semi_sync))
         readers = self._other_readers()
         mode_changed, starts_fenced = self._startup_state(variables)
         problems = tuple(promotion_blockers(dialect, variables, semi_sync, read_grants(server)))
@@ -165,33 +163,24 @@ class ManagedServer(ABC):
         # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
         gtids = read_gtids(server)
         is_full = int(status["threads_connected"]) >= int(variables["max_connections"])
-        return ServerStatus(
-            flavor=dialect.flavor,
-            version=dialect.version_text,
-            server_id=str(identity.server_id),
-            identity=identity.key,
-            access_mode=access.mode,
+        return PolledServer(
+            dialect=dialect,
+            identity=identity,
+            access=access,
+            semi_sync=semi_sync,
+            gtids=gtids,
+            upstream=upstream,
+            has_list=has_list,
             mode_changed=mode_changed,
             starts_fenced=starts_fenced,
             scheduler_on=variables.get("event_scheduler", "ON") == "ON",
-            executed=gtids.executed,
-            committing=gtids.committing,
-            applied=gtids.applied,
-            unacknowledged=semi_sync.unacknowledged,
-            commits_waiting=semi_sync.waiting > 0,
-            out_of_connections=semi_sync.waiting > 0 and is_full,
-            semi_sync_enforced=not risks,
-            semi_sync=semi_sync.is_enabled,
-            risks=(*risks, *readers),
-            other_readers=readers,
-            blockers=problems,
-            upstream=upstream,
-            has_list=has_list,
             disabled_events=disabled,
-            read_only=access.is_read_only,
+            is_full=is_full,
+            blockers=problems,
+            other_readers=readers,
+            binlog_filters=(),
             backup="" if upstream is None else self._backup_blocker(),
             stopping="" if upstream is None else self._stopping(),
-            old_plugin=dialect.has_two_semi_sync_plugins and semi_sync.has_old_names,
             unproven_boot=self._unproven_boot(),
             unfinished=has_unfinished_work(server),
         )

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
+from kingbus_node.dbserver.managed.requirements import semi_sync_risks
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import JOURNAL_SCHEMA as JOURNAL_SCHEMA
 from kingbus_node.dbserver.markers import PROVISION_LOCK as PROVISION_LOCK
@@ -29,93 +34,97 @@ FILTERED: Final = "filters writes out of its binlog"
 
 
 @dataclass(frozen=True, slots=True)
-class ServerStatus:
-    """The result of one poll of a server."""
+class PolledServer:
+    """The facts that one poll has read from a server."""
 
-    flavor: Flavor
-    version: str
-    server_id: str
-    identity: str
-    access_mode: AccessMode
-    executed: ExecutedSet  # the transactions in its binlog
-    mode_changed: bool = False  # the access mode has changed since the server started
-    starts_fenced: bool | None = True  # fenced after a restart; None if a change of mode has hidden the startup setting
-    scheduler_on: bool = True  # the event scheduler is on
-    committing: GtidSet = field(default_factory=GtidSet)  # MySQL's gtid_owned: about to be committed or applied
-    applied: MariadbState = field(default_factory=MariadbState)  # MariaDB's gtid_slave_pos
-    semi_sync_enforced: bool = True  # every commit waits for a semi-sync acknowledgement, without a timeout
-    semi_sync: bool = False  # source-side semi-sync is enabled
-    risks: tuple[str, ...] = ()  # why clients may see commits that the cluster lacks; includes `other_readers`
-    is_filtered: bool = False  # it has a binlog filter: the only one of the `risks` that fencing does not end
-    other_readers: tuple[str, ...] = ()  # a message about other readers of its binlog, if there are any
-    blockers: tuple[str, ...] = ()  # why it cannot be the source
-    upstream: Upstream | None = None
-    has_list: bool | None = False  # MySQL has a list of sources to fail over to; None if it could not be read
-    commits_waiting: bool = False  # commits are waiting for an acknowledgement
-    # They also use up max_connections, so the cluster cannot connect to acknowledge them.
-    out_of_connections: bool = False
-    unacknowledged: int = 0  # the number of commits that returned to clients without an acknowledgement
-    disabled_events: (
-        tuple[str, ...] | None
-    ) = ()  # the scheduled events that are not enabled; None if they cannot be listed
-    read_only: bool = False
-    backup: str = ""
-    """Why a running backup keeps this replica from stopping replication; empty if none does."""
-    stopping: str = ""
-    """The reason why a STOP REPLICA from Kingbus is waiting; empty if none is running."""
-    old_plugin: bool = False
-    """True for MySQL's plugin rpl_semi_sync_master, whose variables have the old names."""
-    unproven_boot: int | None = None
+    dialect: Dialect
+    identity: ServerIdentity
+    access: Access
+    semi_sync: SemiSync
+    gtids: ServerGtids  # read after `semi_sync`, so they include every commit that it counts
+    upstream: Upstream | None  # None if it is no replica
+    has_list: bool | None  # MySQL has a list of sources to fail over to; None if it could not be read
+    mode_changed: bool  # the access mode has changed since the server started
+    starts_fenced: bool | None  # fenced after a restart; None if a change of mode has hidden the startup setting
+    unproven_boot: int | None
     """Start time (Unix seconds) of a MySQL server that shows no sign of reading option files. With ``--no-defaults`` it
     would ignore ``SET PERSIST``, and that cannot be distinguished from an empty my.cnf.
     """
-    unfinished: bool = False
-    """The server has `PROVISION_LOCK` or `JOURNAL_SCHEMA`, so its GTIDs may not describe its data."""
+    scheduler_on: bool  # the event scheduler is on
+    disabled_events: tuple[str, ...] | None  # the scheduled events that are not enabled; None if they cannot be listed
+    is_full: bool  # it has reached max_connections
+    unfinished: bool  # see `has_unfinished_work`
+    blockers: tuple[str, ...]  # why it cannot be the source; includes `binlog_filters`
+    other_readers: tuple[str, ...]  # a message about other readers of its binlog, if there are any
+    binlog_filters: tuple[str, ...]
+    """A message about its binlog filters. Reading them can hang, so only the routine polls have it."""
+    backup: str  # why a running backup keeps this replica from stopping replication; empty if none does
+    stopping: str  # why a STOP REPLICA from Kingbus is waiting; empty if none is running
+
+    @property
+    def commits_waiting(self) -> bool:
+        """Whether commits are waiting for an acknowledgement."""
+        return self.semi_sync.waiting > 0
+
+    @property
+    def out_of_connections(self) -> bool:
+        """Whether waiting commits have used up max_connections, so that the cluster cannot connect to acknowledge."""
+        return self.commits_waiting and self.is_full
+
+    @property
+    def semi_sync_enforced(self) -> bool:
+        """Whether every commit waits for a semi-sync acknowledgement, without a timeout."""
+        return not any(semi_sync_risks(self.semi_sync))
+
+    @property
+    def risks(self) -> tuple[str, ...]:
+        """The reasons why clients may see commits that the cluster lacks. Fencing ends all but `binlog_filters`."""
+        return (*semi_sync_risks(self.semi_sync), *self.other_readers, *self.binlog_filters)
 
     def unapplied_gtids(self, log_gtids: ExecutedSet) -> str:
-        if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
-            return str(log_gtids - self.executed)
+        if isinstance(log_gtids, GtidSet) and isinstance(self.gtids.executed, GtidSet):
+            return str(log_gtids - self.gtids.executed)
         assert isinstance(log_gtids, MariadbState)
-        assert isinstance(self.executed, MariadbState)
+        assert isinstance(self.gtids.executed, MariadbState)
         newest = log_gtids.position().values()
         # Idle domains can be deleted from a server's state, so ignore unknown ones, unless all are unknown.
-        known = [gtid for gtid in newest if self.executed.newest(gtid.domain) or self.applied.newest(gtid.domain)]
+        known = [
+            gtid for gtid in newest if self.gtids.executed.newest(gtid.domain) or self.gtids.applied.newest(gtid.domain)
+        ]
         return ",".join(str(gtid) for gtid in known or newest if not self._has(gtid))
 
     def lost_gtids(self, log_gtids: ExecutedSet) -> str:
         """Return the GTIDs in `log_gtids` that a source has lost, as text. Commits that wait for an ack are not
         lost.
         """
-        return self.unapplied_gtids(log_gtids - self.committing if isinstance(log_gtids, GtidSet) else log_gtids)
+        return self.unapplied_gtids(log_gtids - self.gtids.committing if isinstance(log_gtids, GtidSet) else log_gtids)
 
     def _has(self, gtid: MariadbGtid) -> bool:
-        applied = self.applied.newest(gtid.domain)
+        applied = self.gtids.applied.newest(gtid.domain)
         return self._wrote(gtid) or (applied is not None and applied.sequence >= gtid.sequence)
 
     def lost_own_writes(self, log_gtids: ExecutedSet) -> str:
         """Return the GTIDs in `log_gtids` that this server wrote and then lost, as text. Replication would skip
         them.
         """
-        if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
-            return str(
-                (log_gtids - self.executed - self.committing).only(parse_uuid(self.identity.removeprefix("uuid:")))
-            )
+        if isinstance(log_gtids, GtidSet) and isinstance(self.gtids.executed, GtidSet):
+            return str((log_gtids - self.gtids.executed - self.gtids.committing).only(parse_uuid(self.identity.uuid)))
         assert isinstance(log_gtids, MariadbState)
-        server_id = int(self.server_id)
+        server_id = self.identity.server_id
         return ",".join(str(gtid) for gtid in log_gtids if gtid.server == server_id and not self._wrote(gtid))
 
     def _wrote(self, gtid: MariadbGtid) -> bool:
-        assert isinstance(self.executed, MariadbState)
-        return (self.executed.last_sequence(gtid.domain, gtid.server) or 0) >= gtid.sequence
+        assert isinstance(self.gtids.executed, MariadbState)
+        return (self.gtids.executed.last_sequence(gtid.domain, gtid.server) or 0) >= gtid.sequence
 
     def errant_gtids(self, log_gtids: ExecutedSet, unlogged: GtidSet) -> str:
         """Return the errant transactions (those not in `log_gtids`), as text. For `unlogged`, see `unlogged_gtids`."""
-        if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
-            return str((self.executed | self.committing) - log_gtids - unlogged)
+        if isinstance(log_gtids, GtidSet) and isinstance(self.gtids.executed, GtidSet):
+            return str((self.gtids.executed | self.gtids.committing) - log_gtids - unlogged)
         assert isinstance(log_gtids, MariadbState)
-        assert isinstance(self.executed, MariadbState)
+        assert isinstance(self.gtids.executed, MariadbState)
         errant = []
-        for gtid in self.executed:
+        for gtid in self.gtids.executed:
             last = log_gtids.last_sequence(gtid.domain, gtid.server)
             if last is None or last < gtid.sequence:
                 first = gtid if last is None else gtid._replace(sequence=last + 1)
