@@ -22,14 +22,18 @@ from kingbus_node.cli.replicas_add import read_cluster, read_origin
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.replica import NewReplica
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
-from kingbus_node.rewind.rejoin import Rejoin, Result
+from kingbus_node.rewind.progress import RejoinResult
+from kingbus_node.rewind.returning_server import ReturningServer
+from kingbus_node.rewind.steps import RejoinRun
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
@@ -39,7 +43,7 @@ _FENCING_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class RejoinOptions:
     server: Address
     defaults_file: Path | None
     account: ReplicationAccount | None
@@ -50,14 +54,14 @@ class Request:
     dry_run: bool
 
 
-class _Leader:
-    """A `rewind.server.Leader` behind the admin API. A refusal is a ClickException."""
+class _LeaderClient:
+    """The `LeaderRequests` of a rewind, through the admin API. A refusal is a ClickException."""
 
     def __init__(self, client: AdminClient, server: Address) -> None:
         self._client, self._server = client, str(server)
 
-    def check(self, identity: str, server_id: str) -> RejoinCheck:
-        body = {"server": self._server, "identity": identity, "server_id": int(server_id)}
+    def check(self, identity: ServerIdentity) -> RejoinCheck:
+        body = {"server": self._server, "identity": identity.key, "server_id": identity.server_id}
         response = self._client.send("POST", "/v1/source/rejoin/check", body, COMMAND_TIMEOUT)
         return adapter(RejoinCheck).validate_python(response)
 
@@ -80,38 +84,42 @@ class _Leader:
         return True
 
 
-def run(client: AdminClient, request: Request, form: Format) -> None:
+def run(client: AdminClient, options: RejoinOptions, form: Format) -> None:
     """Rewind or rebuild the server, and print the result."""
-    server, started = request.server, time.monotonic()
-    with provisioning(server, dry_run=request.dry_run) as observer:
+    server, started = options.server, time.monotonic()
+    with provisioning(server, dry_run=options.dry_run) as observer:
         try:
-            result, refusal = _attempt(client, request, observer)
+            result, refusal = _attempt(client, options, observer)
         except Disconnected as error:  # the leader kills every session when it fences a server
             observer.note(f"Trying once more: {error}.")
             observer.check_interrupt(_FENCING_SECONDS)
-            result, refusal = _attempt(client, request, observer)
+            result, refusal = _attempt(client, options, observer)
     if form != "table":
         fields = {"reason": refusal and refusal.obstacle.value, "seconds": round(time.monotonic() - started, 3)}
         output.print_result({"server": str(server), **asdict(result), **fields}, form, "")
     if refusal is not None:
         click.ClickException(output.printable(str(refusal))).show()
         raise click.exceptions.Exit(EXIT_CANNOT_REWIND)
-    if form == "table" and not request.dry_run:
+    if form == "table" and not options.dry_run:
         click.echo(output.printable(_summary(server, result)))
 
 
-def _attempt(client: AdminClient, request: Request, observer: Observer) -> tuple[Result, CannotRewindError | None]:
-    logins = [*map(Login.read, [request.defaults_file, *filter(None, [request.fill.source_defaults_file])])]
-    with closing(log_in(logins, request.server, observer, "--source-defaults-file")) as session:
-        cluster = read_cluster(client, request.fill.nodes)
-        rejoin = Rejoin(session, _Leader(client, request.server), cluster, request.account, request.save_dir)
+def _attempt(
+    client: AdminClient, options: RejoinOptions, observer: Observer
+) -> tuple[RejoinResult, CannotRewindError | None]:
+    logins = [*map(Login.read, [options.defaults_file, *filter(None, [options.fill.source_defaults_file])])]
+    job = Job.FILL if options.rebuild else Job.REWIND
+    with closing(log_in(logins, options.server, observer, "--source-defaults-file", job)) as session:
+        cluster = read_cluster(client, options.fill.nodes)
+        server = ReturningServer(session, _LeaderClient(client, options.server), cluster)
+        rejoin = RejoinRun(server, options.account, options.save_dir)
         try:
-            if request.rebuild:
-                _rebuild(client, session, cluster, rejoin, request)
+            if options.rebuild:
+                _rebuild(client, session, cluster, rejoin, options)
             else:
                 rejoin.rewind()
         except CannotRewindError as error:
-            return replace(rejoin.result, action="refused"), _with_advice(error, request.server, cluster)
+            return replace(rejoin.result, action="refused"), _with_advice(error, options.server, cluster)
     return rejoin.result, None
 
 
@@ -123,33 +131,36 @@ def _with_advice(refusal: CannotRewindError, server: Address, cluster: ClusterVi
     return CannotRewindError(f"cannot rewind {server}: {refusal}. {advice}", refusal.obstacle)
 
 
-def _rebuild(client: AdminClient, session: DbaSession, cluster: ClusterView, rejoin: Rejoin, request: Request) -> None:
+def _rebuild(
+    client: AdminClient, session: DbaSession, cluster: ClusterView, rejoin: RejoinRun, options: RejoinOptions
+) -> None:
     def confirm() -> None:
-        question = f"Delete all databases and accounts on {request.server}?"
+        question = f"Delete all databases and accounts on {options.server}?"
         try:
             with interruptible():
-                is_confirmed = request.yes or request.dry_run or click.confirm(question, err=True)
+                is_confirmed = options.yes or options.dry_run or click.confirm(question, err=True)
         except (click.Abort, KeyboardInterrupt):
             is_confirmed = False
         if not is_confirmed:
-            raise OperationError(f"{request.server} was not rebuilt. To rebuild it without a question, add --yes")
+            raise OperationError(f"{options.server} was not rebuilt. To rebuild it without a question, add --yes")
         session.tick()
 
     def fill(before_changes: Callable[[], None]) -> ExecutedSet | None:
-        position = NewReplica(session, cluster, read_origin(client, session, cluster, request.fill)).rebuild(
+        position = NewReplica(session, cluster, read_origin(client, session, cluster, options.fill)).rebuild(
             before_changes
         )
-        if position is not None and request.fill.source_defaults_file is not None:
-            session.reconnect(Login.read(request.fill.source_defaults_file))  # the copy has replaced the accounts
+        if position is not None and options.fill.source_defaults_file is not None:
+            session.reconnect(Login.read(options.fill.source_defaults_file))  # the copy has replaced the accounts
             session.lock()
         return position
 
-    rejoin.rebuild(fill, str(request.fill.backup or request.fill.donor or ""), confirm)
+    rejoin.rebuild(fill, str(options.fill.backup or options.fill.donor or ""), confirm)
 
 
-def _summary(server: Address, result: Result) -> str:
+def _summary(server: Address, result: RejoinResult) -> str:
+    transactions = "transaction" if result.transactions == 1 else "transactions"
     done = {
-        "rewound": f"Undid {result.transactions:,} transaction{'s' * (result.transactions != 1)} on {server}. It",
+        "rewound": f"Undid {result.transactions:,} {transactions} on {server}. It",
         "rebuilt": f"Rebuilt {server}. It",
     }.get(result.action, f"{server} has no errant transactions. It")
     saved = "" if result.saved_to is None else f" Its errant transactions are in {result.saved_to}."

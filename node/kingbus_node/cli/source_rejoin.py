@@ -66,8 +66,8 @@ def rejoin_source(
 
         account = None if user is None or password_file is None else read_account(user, password_file)
         address = ServerAddress().convert(server, None, None)
-        request = steps.Request(address, defaults_file, account, save_dir or Path(), fill, rebuild, yes, dry_run)
-        steps.run(client, request, form)
+        options = steps.RejoinOptions(address, defaults_file, account, save_dir or Path(), fill, rebuild, yes, dry_run)
+        steps.run(client, options, form)
         return
     if dry_run or defaults_file or save_dir or user or fill.nodes:
         raise click.UsageError("--dry-run, --defaults-file, --save-dir, --user and --node need --rewind or --rebuild")

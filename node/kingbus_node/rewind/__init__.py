@@ -1,1 +1,10 @@
-"""Undo a server's last transactions exactly, or refuse to: `kingbus source rejoin`."""
+"""``kingbus source rejoin --rewind`` and ``--rebuild``: undo a server's last transactions exactly, or replace its data.
+
+`steps`             the two commands, up to the point at which the server's data is right
+`joining`           their common end: the server gets its GTIDs, catches up, and is handed to the leader
+`progress`          the record from which an interrupted command continues
+`returning_server`  the server's state and role, and how its writes are stopped
+`errant`            reads the errant transactions from its binlog
+`undo`              checks and undoes them, with `transactions`, `maintenance`, `tables`, `cascades` and `compare`
+`obstacles`         the reasons for a refusal
+"""

@@ -23,40 +23,31 @@ import numpy as np
 from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import gtid_text
-from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, executed_set, parse_single_gtid
+from kingbus_node.binlog.executed import ExecutedSet, executed_set, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import (
     CONTINUATION,
     OFFSET_MASK,
     PACKET_HEADER,
     Events,
     Offsets,
-    is_continued,
     join_ranges,
     packet_lengths,
 )
 from kingbus_node.binlog.transactions import Boundaries, TransactionTracker
-from kingbus_node.dbserver.client import requests
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT
-from kingbus_node.dbserver.client.framing import Framer
+from kingbus_node.dbserver.client.short_dump import short_dump
+from kingbus_node.dbserver.comparison.rewinding import Locate, LogHistory, is_same
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import quote
-from kingbus_node.dbserver.errors import Disconnected, DumpError, QueryError
-from kingbus_node.dbserver.managed.status import ServerStatus
-from kingbus_node.rewind.gtids import ClusterGtids, Locate, includes
+from kingbus_node.dbserver.errors import DumpError, QueryError
+from kingbus_node.dbserver.facts.binlog_heads import read_binlog_heads
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.transactions import Transaction, read_transactions
-from kingbus_node.source.checks import MARIADB_CAPABILITY
 from kingbus_node.store.durable import fsync_directory
-from kingbus_node.util.wakeup import Wakeup
-from kingbus_node.wire.commands import DumpFlag
 
 _CHUNK: Final = 1 << 20
-_WAIT: Final = 0.2
-_ACCEPT_ALL_EVENTS: Final = (
-    "SET @master_binlog_checksum = 'NONE', @source_binlog_checksum = 'NONE', "
-    f"@mariadb_slave_capability = {MARIADB_CAPABILITY}"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +82,7 @@ class Errant:
 
 
 @contextlib.contextmanager
-def read_errant(session: DbaSession, status: ServerStatus, log: ClusterGtids, locate: Locate) -> Iterator[Errant]:
+def read_errant(session: DbaSession, status: PolledServer, log: LogHistory, locate: Locate) -> Iterator[Errant]:
     """Yield the errant transactions of the server that `status` describes. Raises ServerError and OSError."""
     with tempfile.TemporaryFile() as spool:
         reader, problem = _Reader(session, status, log, spool), None
@@ -151,10 +142,10 @@ class _Block:
 class _Reader:
     """Writes the whole errant transactions to `spool`, each file's after its FORMAT_DESCRIPTION."""
 
-    def __init__(self, session: DbaSession, status: ServerStatus, log: ClusterGtids, spool: IO[bytes]) -> None:
+    def __init__(self, session: DbaSession, status: PolledServer, log: LogHistory, spool: IO[bytes]) -> None:
         self._session, self._status, self._log, self._spool = session, status, log, spool
-        self._wanted = log.errant(status.executed)
-        self._found = executed_set(session.flavor)
+        self._wanted = log.errant(status.gtids.executed)
+        self._found = executed_set(session.dialect.flavor)
         self._whole = 0  # the length of the spool without an open transaction
         self._copied = 0  # transactions
         self.followed = 0  # how many of those, from the first, precede a transaction that was not copied
@@ -181,35 +172,28 @@ class _Reader:
 
     def _is_wanted(self, gtid: ExecutedSet) -> bool:
         """Return whether a transaction is errant. A replica goes on applying others, which `log` may not have yet."""
-        return bool(self._log.errant(gtid)) and includes(self._status.executed, gtid)
+        return bool(self._log.errant(gtid)) and self._status.gtids.executed.covers(gtid)
 
     def _has_all(self) -> bool:
-        return self._log.errant(self._found) == self._wanted
+        return is_same(self._log.errant(self._found), self._wanted)
 
     def _files(self) -> list[_File]:
         """Return the binlog files from the one in which the errant transactions begin."""
         files: list[_File] = []
-        after = self._status.executed
-        for name, size, *_ in reversed(self._session.connection.query("SHOW BINARY LOGS")):
-            head = self._session.connection.table(f"SHOW BINLOG EVENTS IN {quote(str(name))} LIMIT {self._head_length}")
-            lists = (event["Info"] or "" for event in head if event["Event_type"] in ("Previous_gtids", "Gtid_list"))
-            before = executed_from_json(self._session.flavor, next(lists, "").strip("[]"))
-            files.insert(0, _File(str(name), int(size or 0), before, after))
-            if not self._log.errant(before):
+        after = self._status.gtids.executed
+        for head in read_binlog_heads(self._session):
+            files.insert(0, _File(head.name, head.size, head.before, after))
+            if not self._log.errant(head.before):
                 break
-            after = before
+            after = head.before
         return files
-
-    @property
-    def _head_length(self) -> int:
-        return 3 if self._session.is_mariadb else 2  # MariaDB may have START_ENCRYPTION before its GTID_LIST
 
     def _read_from_hint(self, files: list[_File], locate: Locate) -> bool:
         """Read from the server's last own transaction that the cluster has. Return whether that found them all."""
-        gtid = self._log.last_own(self._status)
+        gtid = self._log.last_own(self._status.gtids, self._status.identity)
         if not gtid:
             return False
-        _, is_in = parse_single_gtid(self._session.flavor, gtid)
+        _, is_in = parse_single_gtid(self._session.dialect.flavor, gtid)
         found = None if is_in(files[0].before) or not is_in(files[0].after) else locate(gtid)
         if found is None or not FIRST_POSITION < found[1] < min(files[0].size, 1 << 32):
             return False
@@ -217,7 +201,7 @@ class _Reader:
             self._read_files(files, found[1], gtid)
             if self._has_all():
                 return True
-        self._found = executed_set(self._session.flavor)
+        self._found = executed_set(self._session.dialect.flavor)
         self._whole = self._copied = self.followed = 0
         self._drop_open_transaction()
         return False
@@ -225,7 +209,7 @@ class _Reader:
     def _read_files(self, files: list[_File], position: int, expected: str = "") -> None:
         """Read `files`, the first from `position`, where the transaction `expected` must begin."""
         for file in files:
-            if not self._is_followed or self._log.errant(file.after) != self._log.errant(file.before):
+            if not self._is_followed or not is_same(self._log.errant(file.after), self._log.errant(file.before)):
                 try:
                     self._read_file(file, position, expected)
                 except DumpError:
@@ -237,14 +221,15 @@ class _Reader:
 
     def _has_reached_end(self, file: _File) -> bool:
         """Return whether all that follows in a file is the torn tail that MariaDB leaves after a crash."""
-        if not isinstance(file.after, MariadbState) or not isinstance(file.before, MariadbState):
+        if self._session.dialect.truncates_crashed_binlog:
             return False
-        if not isinstance(self._last, MariadbState):
-            return sorted(file.after) == sorted(file.before)
+        if self._last is None:
+            return is_same(file.after, file.before)
+        after = MariadbState.expect(file.after)
         return all(
             other.sequence <= last.sequence
-            for last in self._last
-            for other in file.after
+            for last in MariadbState.expect(self._last)
+            for other in after
             if other.domain == last.domain
         )
 
@@ -253,7 +238,7 @@ class _Reader:
         self._spool.seek(self._whole)
 
     def _read_file(self, file: _File, position: int, expected: str) -> None:
-        tracker, is_errant, done = TransactionTracker(self._session.flavor), False, position
+        tracker, is_errant, done = TransactionTracker(self._session.dialect.flavor), False, position
         self._last = None
         with closing(self._blocks(file.name, position)) as blocks:
             for block in blocks:
@@ -298,15 +283,16 @@ class _Reader:
         return is_errant
 
     def _gtids(self, bounds: Boundaries, number: int) -> ExecutedSet:
-        gtids = executed_set(self._session.flavor)
+        gtids = executed_set(self._session.dialect.flavor)
         gtids.apply_delta(bounds.delta(number, number + 1))
         return gtids
 
     def _blocks(self, name: str, position: int) -> Generator[_Block]:
         """Yield the events of one file: its FORMAT_DESCRIPTION, and then those from `position`."""
-        has_begun = False
-        with closing(_dump(self._session, name, position)) as dump:
-            for buffer, packets in dump:
+        session, has_begun = self._session, False
+        connection = session.login.connect(session.address)
+        with short_dump(connection, FilePosition(name, position), timeout=QUERY_TIMEOUT, tick=session.tick) as dump:
+            for buffer, packets in dump.blocks():
                 events = Events.gather(buffer, packets)
                 # The sender announces each file with a ROTATE.
                 rotates = events.packet[events.type == EventType.ROTATE].tolist()
@@ -316,30 +302,3 @@ class _Reader:
                     yield _Block(buffer, own, Events.gather(buffer, own))
                 if rotates:
                     return
-
-
-def _dump(session: DbaSession, name: str, position: int) -> Generator[tuple[memoryview, Offsets]]:
-    """Yield the packets of whole events, from a position to the end of the server's binlog."""
-    flags = DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS if session.is_mariadb else DumpFlag.NON_BLOCK
-    with closing(Wakeup()) as wakeup, closing(session.login.connect(session.address)) as connection:
-        connection.query(_ACCEPT_ALL_EVENTS)
-        # With server id 0, a dump replaces no other dump.
-        with closing(connection.start_dump(requests.binlog_dump(name, position, flags, 0), wakeup)) as link:
-            framer, parts, silent = Framer(semi_sync=False), [], 0.0
-            while silent < QUERY_TIMEOUT:
-                count = link.receive_into(framer.free_space())
-                framer.received(count)
-                frame = framer.frame()
-                if len(frame.packets):
-                    parts.append(frame.packets)
-                    if not is_continued(framer.buffer, frame.packets):
-                        yield framer.buffer, np.concatenate(parts)
-                        framer.drop(0, frame.end)
-                        parts = []
-                try:
-                    framer.check_end()
-                except Disconnected:  # the packet that ends a dump; a lost connection is raised by `link`
-                    return
-                session.tick()
-                silent = 0.0 if count or link.wait(_WAIT) else silent + _WAIT
-    raise Disconnected(f"it sent nothing of {name} for {QUERY_TIMEOUT:g} s")

@@ -92,7 +92,7 @@ def test_former_source_without_a_common_transaction_is_rebuilt(stage):
     old, new = roles(stage)
     crash(stage, old, CHANGE)
     old.start()
-    forget = ["SET GLOBAL gtid_slave_pos = ''"] * (old.flavor is Flavor.MARIADB)
+    forget = ["SET GLOBAL gtid_slave_pos = ''"] if old.flavor is Flavor.MARIADB else []
     write_errant(old, reset_statement(old), *forget)
     assert_not_rewound(stage, old, Obstacle.NO_COMMON_GTID)
     assert rejoin(stage, old, *copy_of(new), "--yes").fields["action"] == "rebuilt"
@@ -220,7 +220,9 @@ def test_write_or_ctrl_c_during_the_question_deletes_nothing(stage, monkeypatch)
     assert state(server) == before
 
     def answer_after_an_errant_write(*_, **__):
-        server.sql(*["SET GLOBAL super_read_only = OFF"] * (server.flavor is Flavor.MYSQL), CHANGE)
+        if server.flavor is Flavor.MYSQL:
+            server.sql("SET GLOBAL super_read_only = OFF")
+        server.sql(CHANGE)
         return True
 
     monkeypatch.setattr(click, "confirm", answer_after_an_errant_write)
@@ -237,7 +239,7 @@ def test_unfinished_rebuild_keeps_its_copy_unless_another_is_named_or_it_cannot_
     def rebuild_until_it_replicates(*options):
         """Return whether the command has loaded a copy. It ends before it deletes its journal."""
         with pytest.MonkeyPatch.context() as patch, recorded_statements() as statements, pytest.raises(Killed):  # noqa: PT012
-            patch.setattr("kingbus_node.rewind.rejoin.catch_up", Mock(side_effect=Killed))
+            patch.setattr("kingbus_node.rewind.joining.catch_up", Mock(side_effect=Killed))
             rejoin(stage, server, *options, "--yes")
         return "DROP DATABASE `shop`" in statements
 
@@ -256,7 +258,7 @@ def test_unfinished_rebuild_keeps_its_copy_unless_another_is_named_or_it_cannot_
 @pytest.mark.long(but=MARIADB)
 def test_server_without_gtids_is_not_taken_for_a_copy_of_the_source(stage):
     source, server = roles(stage)
-    position = ["SET GLOBAL gtid_slave_pos = ''"] * (server.flavor is Flavor.MARIADB)
+    position = ["SET GLOBAL gtid_slave_pos = ''"] if server.flavor is Flavor.MARIADB else []
     write_errant(server, "STOP REPLICA", reset_statement(server), *position)
     assert "has no GTIDs yet" in rejoin(stage, server, "--rewind", code=1).text
     write_errant(server, "RESET REPLICA ALL", "SET sql_log_bin = 0", "DROP DATABASE shop")

@@ -35,13 +35,13 @@ from support.failover.testbed import MARIADB, CommandRefused, channel
 from support.servers.raw import dumping, file_command, read_packet
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.managed.status import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.rewind import errant
 from kingbus_node.rewind.obstacles import Obstacle
-from kingbus_node.rewind.server import Server
+from kingbus_node.rewind.returning_server import ReturningServer
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -65,8 +65,13 @@ def test_crashed_source_is_rewound_and_can_be_promoted_again(stage, monkeypatch)
     node = stage.cluster.running[0]
     wait_until(lambda: advice in str(node.status()["verdict"]), 60, "status to name the command")
     assert advice in kingbus(node, "source", "rejoin", stage.name(old), check=False).stderr
-    starts, dump = [], errant._dump
-    monkeypatch.setattr(errant, "_dump", lambda session, *start: starts.append(start) or dump(session, *start))
+    starts, short_dump = [], errant.short_dump
+
+    def record_start(connection, start, **options):
+        starts.append(start)
+        return short_dump(connection, start, **options)
+
+    monkeypatch.setattr(errant, "short_dump", record_start)
 
     done = rejoin(stage, old, "--rewind")
 
@@ -114,7 +119,7 @@ def test_maintenance_is_rewound_on_a_replica_that_goes_on_applying(stage, monkey
     for statement in ("FLUSH SLOW LOGS", f"ANALYZE TABLE {TABLE}", "FLUSH LOCAL BINARY LOGS", "FLUSH PRIVILEGES"):
         write_errant(server, statement)
         replicate_a_change(source, server)
-    for owner, name in ((errant, "_dump"), (Server, "paused")):
+    for owner, name in ((errant, "short_dump"), (ReturningServer, "paused")):
         before_each_call(monkeypatch, owner, name, lambda: replicate_a_change(source, server))
 
     done = rejoin(stage, server, "--rewind")
@@ -178,9 +183,9 @@ def test_late_refusal_leaves_replication_and_settings_as_they_were(stage, monkey
     before = settings()
     with monkeypatch.context() as patch:
         if cause == "write":
-            before_each_call(patch, Server, "paused", lambda: server.sql("FLUSH STATUS"))
+            before_each_call(patch, ReturningServer, "paused", lambda: server.sql("FLUSH STATUS"))
         if cause == "leader":
-            before_each_call(patch, Server, "inspect", refuse_while_paused)
+            before_each_call(patch, ReturningServer, "inspect", refuse_while_paused)
         if cause == "file":
             before_each_call(patch, errant.Errant, "save", fail_to_save)
         refused = rejoin(stage, server, "--rewind", code=3 if cause == "trial" else 1)

@@ -15,9 +15,9 @@ from click.testing import CliRunner
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import quote, version_number
+from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
-from kingbus_node.dbserver.managed.status import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.managed import APPLICATION
@@ -119,14 +119,12 @@ def write_errant(server, *statements):
     """Write to a read-only server, as an administrator can, and leave it fenced: otherwise the leader would fence a
     former source at some later moment, and kill the test's session.
     """
-    is_mysql = server.flavor is Flavor.MYSQL
-    server.sql(
-        f"DO GET_LOCK('{PROVISION_LOCK}', 60)",  # keeps the leader away
-        "SET GLOBAL offline_mode = ON" if is_mysql else f"SET GLOBAL init_connect = {quote(FENCE_INIT_CONNECT)}",
-        *["SET GLOBAL super_read_only = OFF"] * is_mysql,
-        *statements,
-        *["SET GLOBAL super_read_only = ON"] * is_mysql,
-    )
+    if server.flavor is Flavor.MYSQL:
+        fence = "SET GLOBAL offline_mode = ON"
+        statements = ("SET GLOBAL super_read_only = OFF", *statements, "SET GLOBAL super_read_only = ON")
+    else:
+        fence = f"SET GLOBAL init_connect = {quote(FENCE_INIT_CONNECT)}"
+    server.sql(f"DO GET_LOCK('{PROVISION_LOCK}', 60)", fence, *statements)  # the lock keeps the leader away
 
 
 @contextmanager
@@ -177,8 +175,7 @@ def state(server):
 
 
 def reset_statement(server):
-    is_modern = server.flavor is Flavor.MYSQL and version_number(server.binaries.version) >= (8, 2)
-    return "RESET BINARY LOGS AND GTIDS" if is_modern else "RESET MASTER"
+    return Dialect(server.flavor, server.binaries.version).reset_binlogs
 
 
 def lose_last_write(stage):

@@ -10,6 +10,7 @@ import pytest
 from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.demo.servers.instance import Server
@@ -22,7 +23,7 @@ MARIADB = ["mariadb-10.11", pytest.param("mariadb-11.8", marks=pytest.mark.long)
 
 
 def session_on(server: Server, observer: Observer | None = None) -> closing[DbaSession]:
-    return closing(DbaSession(Login("root"), Address("127.0.0.1", server.port), observer))
+    return closing(DbaSession(Login("root"), Address("127.0.0.1", server.port), observer, job=Job.REWIND))
 
 
 @contextmanager

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
-from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_files, read_listed_events
 from kingbus_node.dbserver.queries import Queries
 
 
@@ -23,7 +23,7 @@ def read_binlog_heads(server: Queries) -> Iterator[BinlogHead]:
     """
     dialect = server.dialect
     count = 3 if dialect.is_mariadb else 2  # MariaDB may have START_ENCRYPTION before its GTID_LIST
-    for name, size, *_ in reversed(server.query("SHOW BINARY LOGS")):
-        events = server.table(f"SHOW BINLOG EVENTS IN {quote(str(name))} LIMIT {count}")
-        lists = (event["Info"] or "" for event in events if event["Event_type"] in ("Previous_gtids", "Gtid_list"))
-        yield BinlogHead(str(name), int(size or 0), executed_from_json(dialect.flavor, next(lists, "").strip("[]")))
+    for name, size in reversed(read_binlog_files(server)):
+        events = read_listed_events(server, name, count)
+        gtids = next((event.info for event in events if event.type in ("Previous_gtids", "Gtid_list")), "")
+        yield BinlogHead(name, size, executed_from_json(dialect.flavor, gtids.strip("[]")))
