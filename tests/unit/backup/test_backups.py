@@ -57,12 +57,8 @@ class Archive:
         at, text = next(self._clock), gtids_up_to(self.source, gtids) if isinstance(gtids, int) else gtids
         backup_id = new_backup_id(at)
         known = {"kind": BackupKind.DUMP, "gtids_before": text, "gtids_after": text, "archive": "a", "history": 0}
-        known |= self.store.write_parts(backup_id, PARTS)._asdict() | fields
-        self.store.commit(
-            Backup(
-                backup_id, flavor=self.flavor, server="db:3306", server_version="1", started=at, finished=at, **known
-            )
-        )
+        known |= {"flavor": self.flavor} | self.store.write_parts(backup_id, PARTS)._asdict() | fields
+        self.store.commit(Backup(backup_id, server="db:3306", server_version="1", started=at, finished=at, **known))
         return backup_id
 
     def part(self, backup_id: str, number: int) -> Path:
@@ -210,6 +206,12 @@ def test_backups_that_cannot_be_rolled_forward(make, flavor: Flavor) -> None:
         *("no_binlogs", "no_binlogs", "diverged"),
         *("usable" if is_mysql else "other_archive", "damaged", "damaged"),
     ]
+
+
+def test_backup_of_the_other_flavor_belongs_to_another_archive(make) -> None:
+    archive = make(Flavor.MARIADB)
+    archive.add(f"{SOURCE_UUID}:1-3", flavor=Flavor.MYSQL, archive="b")
+    assert archive.states() == ["other_archive"]
 
 
 @pytest.mark.parametrize("flavor", Flavor)

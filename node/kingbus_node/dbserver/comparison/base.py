@@ -73,7 +73,8 @@ class Comparison(ABC):
     def has_reached(self, *, may_have_deleted_domains: bool = False) -> bool:
         """Return whether a server whose `executed` is the position of its data has all that the log has.
 
-        Unlike `missing`, this needs neither MariaDB's binlog state nor sequence numbers that increase across servers.
+        Unlike `missing`, this needs neither MariaDB's binlog state nor sequence numbers that increase across servers:
+        a GTID that the log lacks counts as later than the log's, so rule out `errant` transactions as well.
         With `may_have_deleted_domains`, a server that is ahead in one domain need not know the others.
         """
 

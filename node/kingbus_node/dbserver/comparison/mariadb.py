@@ -36,7 +36,7 @@ class MariadbComparison(Comparison):
 
     def missing(self, *, deleted_domains: Collection[int] = (), ignore_unknown_domains: bool = False) -> MariadbState:
         position = self._log.position()
-        behind = list(self._server.lacks(MariadbState(position.values())))
+        behind = [last for last in position.values() if not self._logged.has(last) and not self._has_applied(last)]
         unknown = {domain for domain in position if not (self._logged.newest(domain) or self._applied.newest(domain))}
         excused: set[int] = set()
         if ignore_unknown_domains and len(unknown) < len(position):
@@ -105,6 +105,14 @@ class MariadbComparison(Comparison):
     def position_in_log(self) -> str:
         newest = [*self._applied.position().values(), *self._logged.position().values()]
         return str(MariadbState.by_sequence(filter(self._log.has, newest)))
+
+    def _has_applied(self, last: MariadbGtid) -> bool:
+        """Return whether the server has applied the log's `last` GTID of a domain, even if it did not log it."""
+        applied = self._applied.newest(last.domain)
+        if applied is None or applied.sequence < last.sequence:
+            return False
+        # Without gtid_strict_mode, an earlier transaction of the log can have a number that is as high.
+        return applied == last or not self._log.has(applied)
 
     def _common(self, gtids: Iterable[MariadbGtid]) -> list[MariadbGtid]:
         """Cut each of `gtids` back to the log's last one of the same domain and server; omit it if there is none."""

@@ -51,7 +51,7 @@ class ServerGtids:
     def highest(self) -> MariadbState:
         """Return the GTID with the highest sequence number in each domain of a MariaDB server, logged or applied."""
         gtids = [*MariadbState.expect(self.executed), *self.applied]
-        return MariadbState(MariadbState.by_sequence(reversed(gtids)).position().values())
+        return MariadbState(MariadbState.by_sequence(gtids).position().values())
 
 
 def read_gtids(server: Queries) -> ServerGtids:
