@@ -18,7 +18,7 @@ from support.servers.documents import statements
 
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.executor import RealExecutor
-from kingbus_node.dbserver.managed.base import ClusterIdentity
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up

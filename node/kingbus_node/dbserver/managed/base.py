@@ -1,4 +1,4 @@
-"""An admin connection to a managed server: polling, fencing and semi-sync, as far as both flavors share them."""
+"""An admin connection to a managed server: fencing, semi-sync and replication, as far as both flavors share them."""
 
 from __future__ import annotations
 
@@ -6,39 +6,35 @@ import contextlib
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.dialect import Options, old_variable
+from kingbus_node.dbserver.dialect import old_variable
 from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, QueryError, Refused, StillStopping
 from kingbus_node.dbserver.events import REPLICATED, list_events, set_enabled
 from kingbus_node.dbserver.executor import Executor
-from kingbus_node.dbserver.facts.access import ACCESS_VARIABLES, Access, AccessMode, read_access
+from kingbus_node.dbserver.facts.access import AccessMode, read_access
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.grants import read_grants
-from kingbus_node.dbserver.facts.gtids import read_gtids
-from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC_STATUS, SEMI_SYNC_VARIABLES, SemiSync, read_semi_sync
+from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.facts.sessions import (
     ServerSession,
     read_binlog_readers,
-    read_registered_replicas,
     read_sessions,
 )
-from kingbus_node.dbserver.facts.variables import Variables, read_status, read_variables
+from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity as ClusterIdentity
+from kingbus_node.dbserver.managed.cluster_sessions import describe_running_stop, read_clients
+from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
 from kingbus_node.dbserver.managed.requirements import (
-    JUDGED_VARIABLES,
     passes_fence,
-    promotion_blockers,
 )
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
-from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
-from kingbus_node.dbserver.markers import has_unfinished_work
+from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -47,34 +43,14 @@ RESPONSE_TIMEOUT: Final = 3.0
 LOCK_WAIT_TIMEOUT: Final = 2
 """Seconds that setting read_only waits for commits in progress."""
 ER_LOCK_WAIT_TIMEOUT: Final = 1205
-_RECHECK_DELAY: Final = 0.2
 _ER_STARTUP: Final = 1408
 """MariaDB cannot set event_scheduler, because its event table is corrupt."""
 _ER_WRONG_VALUE_FOR_VAR: Final = 1231
 _LATE: Final = "the change was not made in time, and another node may be the leader by now"
 
-_SYSTEM_USERS: Final = frozenset({"system user", "event_scheduler"})
 _ACK_WAIT_STATE: Final = "semi-sync ACK"
 """Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
-_PROBE: Final = "FOR CHANNEL 'kingbus_"
-"""Part of the statements with which Kingbus tests a MySQL server. They do not concern its replication."""
 _KILL_ROUNDS: Final = 20
-_POLLED_VARIABLES: Final = (
-    *("server_id", "server_uuid", "max_connections", "event_scheduler", "persisted_globals_load"),
-    *ACCESS_VARIABLES,
-    *SEMI_SYNC_VARIABLES,
-    *JUDGED_VARIABLES,
-)
-
-
-@dataclass(frozen=True, slots=True)
-class ClusterIdentity:
-    """How this cluster appears on a server, to tell its own sessions from those of clients and other replicas."""
-
-    connection_id: int = 0  # the id of the admin connection
-    accounts: frozenset[str] = frozenset()  # the replication and admin users
-    uuid: str = ""  # the UUID and server_id with which the cluster registers as a replica
-    server_id: int = 0
 
 
 class ManagedServer(ABC):
@@ -138,58 +114,14 @@ class ManagedServer(ABC):
             self._old_plugin or read_semi_sync(self._server).has_old_names
         )
 
-    # Polling
+    # Reading
 
     def poll(self, *, is_routine: bool = False) -> PolledServer:
-        """Return the server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
-        server, dialect = self._server, self.dialect
-        variables = read_variables(server, (*_POLLED_VARIABLES, *dialect.required_for_failover))
-        status = read_status(server, ("threads_connected", *SEMI_SYNC_STATUS))
-        identity, access = ServerIdentity.of(variables), Access.of(dialect, variables)
-        semi_sync = SemiSync.of(variables, status)
-        readers = self._other_readers()
-        mode_changed, starts_fenced = self._startup_state(variables)
-        problems = tuple(promotion_blockers(dialect, variables, semi_sync, read_grants(server)))
-        # MySQL (seen on 8.4.2) crashes if its list of sources is read while a dump has dropped that table. A server
-        # that is being loaded is not a replica, and gets its GTIDs from Kingbus only afterwards.
-        channels = read_channels(server)
-        may_be_loading = not channels and ((is_routine and access.is_read_only) or not read_gtids(server).executed)
-        has_list = None if may_be_loading else self._has_list()
-        upstream = self._upstream(channels, has_list)
-        disabled = None
-        with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
-            events = list_events(server, "STATUS <> 'ENABLED'", dialect.brief_query_prefix)
-            disabled = tuple(sorted(event.name for event in events))
-        # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
-        gtids = read_gtids(server)
-        is_full = int(status["threads_connected"]) >= int(variables["max_connections"])
-        return PolledServer(
-            dialect=dialect,
-            identity=identity,
-            access=access,
-            semi_sync=semi_sync,
-            gtids=gtids,
-            upstream=upstream,
-            has_list=has_list,
-            mode_changed=mode_changed,
-            starts_fenced=starts_fenced,
-            scheduler_on=variables.get("event_scheduler", "ON") == "ON",
-            disabled_events=disabled,
-            is_full=is_full,
-            blockers=problems,
-            other_readers=readers,
-            binlog_filters=(),
-            backup="" if upstream is None else self._backup_blocker(),
-            stopping="" if upstream is None else self._stopping(),
-            unproven_boot=self._unproven_boot(),
-            unfinished=has_unfinished_work(server),
-        )
+        """Return the server's state: see `poll_server`."""
+        return poll_server(self._server, self._cluster, is_routine=is_routine)
 
-    def _backup_blocker(self) -> str:
-        return ""
-
-    def _unproven_boot(self) -> int | None:
-        return None
+    def upstream(self) -> Upstream | None:
+        return read_upstream(self._server)
 
     def long_writes(self) -> str:
         """Describe the write statements that have run for longer than `set_read_only` waits, or return ''."""
@@ -206,28 +138,6 @@ class ManagedServer(ABC):
         filters = ", ".join(f"{name} = {value}" for name, value in status.filters.items())
         return (f"{FILTERED} ({filters}): remove the filter and restart it",)
 
-    def _other_readers(self) -> tuple[str, ...]:
-        """Return one message that names the binlog readers outside this cluster, or () if there are none.
-
-        Such readers receive unacknowledged transactions, and may acknowledge them.
-        """
-        readers = self._readers()
-        others = sorted({*readers} - self._cluster.accounts) or [
-            replica.uuid or f"server_id {replica.server_id}"
-            for replica in read_registered_replicas(self._server)
-            if not self._is_this_cluster(replica)
-        ]
-        if not others and len(readers) > self._max_readers:
-            time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
-            others = ["an unregistered reader"] if len(self._readers()) > self._max_readers else []
-        if not others:
-            return ()
-        advice = "point them at this cluster. One that has just left can stay listed for a minute"
-        return (f"has other readers of its binlog ({', '.join(others)}): {advice}",)
-
-    def _readers(self) -> list[str]:
-        return [s.user for s in self.binlog_readers()]
-
     def check_replication_user(self, endpoint: Address, settings: SourceSettings) -> str | None:
         """Return a message if the replication account could not log in while this server is fenced."""
         if admin_settings(settings) is settings:
@@ -241,37 +151,11 @@ class ManagedServer(ABC):
         grant = grants.statement([self.dialect.fence_privilege])
         return f"would refuse the replication account while fenced, as after a crash: {grant}"
 
-    def _stopping(self) -> str:
-        """Describe what a STOP REPLICA from any of this cluster's leaders is waiting for; '' if none is running."""
-        if not any(
-            s.user in self._cluster.accounts and s.statement.startswith("STOP ") and _PROBE not in s.statement
-            for s in read_sessions(self._server)
-        ):
-            return ""
-        return f"its replication is still stopping, and waits for {self._stop_waits_for()}"
-
-    def _stop_waits_for(self) -> str:
-        return "its current transaction or connection attempt to end"
-
-    def upstream(self) -> Upstream | None:
-        """Return the state of replication, or None if the server is no replica. This is cheaper than `poll`."""
-        channels = read_channels(self._server)
-        return self._upstream(channels, self._has_list()) if channels else None
-
-    def _upstream(self, channels: Sequence[ChannelStatus], has_list: bool | None) -> Upstream | None:
-        return upstream_of(channels, self._options(channels[0]), has_list=bool(has_list)) if channels else None
-
-    def _options(self, channel: ChannelStatus) -> Options:
-        return channel.options
-
     def _first_channel(self) -> ChannelStatus:
         channels = read_channels(self._server)
         if not channels:
             raise Refused("its replication settings were deleted meanwhile")
         return channels[0]
-
-    def _has_list(self) -> bool | None:
-        return False
 
     # Changes
 
@@ -285,12 +169,12 @@ class ManagedServer(ABC):
         """Admit only administrators, and kill all clients, so that no client sees a waiting commit succeed."""
         self._set(deadline, self._fenced)
         for _ in range(_KILL_ROUNDS):  # a client that was logging in shows up in a later round
-            others = [s for s in self._clients() if _ACK_WAIT_STATE not in s.state]
+            others = [s for s in read_clients(self._server, self._cluster) if _ACK_WAIT_STATE not in s.state]
             if not others:
                 break
             self._kill(others, deadline)
         # Kill the semi-sync waiter last: MariaDB then reports success to all commits queued behind it.
-        self._kill(self._clients(), deadline)
+        self._kill(read_clients(self._server, self._cluster), deadline)
 
     def stop_writes(self, deadline: float | None = None) -> None:
         """Stop the event scheduler and set read_only. `fence` alone keeps neither events nor administrators out.
@@ -303,21 +187,10 @@ class ManagedServer(ABC):
 
     def has_active_clients(self) -> bool:
         """Return whether a client that has not been killed is running a statement, which may be a commit."""
-        return any(s.command != "Sleep" for s in self._clients())
+        return any(s.command != "Sleep" for s in read_clients(self._server, self._cluster))
 
     def binlog_readers(self) -> Sequence[ServerSession]:
         return read_binlog_readers(self._server)
-
-    def _clients(self) -> list[ServerSession]:
-        """Return the client sessions: all except this cluster's and the server's own."""
-        return [
-            s
-            for s in read_sessions(self._server)
-            if s.id != self._cluster.connection_id
-            and s.user not in self._cluster.accounts | _SYSTEM_USERS
-            and not s.reads_binlog
-            and s.command not in ("Daemon", "Killed")
-        ]
 
     def _kill(self, sessions: Sequence[ServerSession], deadline: float | None) -> None:
         for session in sessions:
@@ -372,7 +245,7 @@ class ManagedServer(ABC):
 
     def _control_replication(self, deadline: float | None, statement: str) -> None:
         """Run a statement that stops or starts replication, unless it would queue up behind an earlier stop."""
-        if waiting := self._stopping():
+        if waiting := describe_running_stop(self._server, self._cluster):
             raise StillStopping(waiting)
         try:
             self.execute(deadline, statement)
@@ -382,7 +255,7 @@ class ManagedServer(ABC):
             # The server goes on with a statement whose client has timed out.
             self.close()
             self._server, self._cluster = self._reconnect()
-            if waiting := self._stopping():
+            if waiting := describe_running_stop(self._server, self._cluster):
                 raise StillStopping(waiting) from error
             self.execute(deadline, statement)
 
@@ -430,19 +303,10 @@ class ManagedServer(ABC):
 
     # Differences between MySQL and MariaDB
 
-    _max_readers: ClassVar[int]
-    """The most binlog dump threads that this cluster can have on a server, including those of former leaders."""
     _read_only: ClassVar[Mapping[str, str]]
     _writable: ClassVar[Mapping[str, str]]
     _fenced: ClassVar[Mapping[str, str]]
     _unfenced: ClassVar[Mapping[str, str]]
-
-    @abstractmethod
-    def _is_this_cluster(self, replica: ServerIdentity) -> bool: ...
-
-    @abstractmethod
-    def _startup_state(self, variables: Variables) -> tuple[bool, bool | None]:
-        """Return whether the access mode has changed since startup, and whether the server starts fenced (or None)."""
 
 
 def admin_settings(settings: SourceSettings) -> SourceSettings:

@@ -11,10 +11,10 @@ from kingbus_node.dbserver.executor import Executor, RealExecutor
 from kingbus_node.dbserver.managed.base import (
     LOCK_WAIT_TIMEOUT,
     RESPONSE_TIMEOUT,
-    ClusterIdentity,
     ManagedServer,
     admin_settings,
 )
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.util.addresses import Address

@@ -1,4 +1,4 @@
-"""The statements that poll, fence and promote a MariaDB server."""
+"""The statements that fence and promote a MariaDB server."""
 
 from __future__ import annotations
 
@@ -7,15 +7,13 @@ from types import MappingProxyType
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver import init_connect
 from kingbus_node.dbserver.dialect import Options, quote
-from kingbus_node.dbserver.facts.access import Access
 from kingbus_node.dbserver.facts.channels import read_channels, supported_options
 from kingbus_node.dbserver.facts.gtids import read_gtids
-from kingbus_node.dbserver.facts.identity import STRIDE, ServerIdentity
 from kingbus_node.dbserver.facts.sessions import ServerSession
-from kingbus_node.dbserver.facts.variables import Variables, read_variables
+from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.util.addresses import Address
@@ -25,24 +23,10 @@ _IGNORED_KILL_ERRORS: Final = "1094, 1095"
 
 
 class MariadbServer(ManagedServer):
-    _max_readers = 3
     _read_only = MappingProxyType({"read_only": "1"})
     _writable = MappingProxyType({"read_only": "0"})
     _fenced = MappingProxyType({"init_connect": init_connect.FENCED_SQL})
     _unfenced = MappingProxyType({"init_connect": init_connect.UNFENCED_SQL})
-
-    def _is_this_cluster(self, replica: ServerIdentity) -> bool:
-        return (replica.server_id - self._cluster.server_id) % STRIDE == 0
-
-    def _startup_state(self, variables: Variables) -> tuple[bool, bool | None]:
-        changed = self._server.required_value(
-            "SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES "
-            "WHERE VARIABLE_NAME IN ('READ_ONLY', 'INIT_CONNECT') AND GLOBAL_VALUE_ORIGIN = 'SQL'"
-        )
-        if changed != "0":
-            return True, None
-        access = Access.of(self.dialect, variables)
-        return False, access.is_fenced and access.is_read_only
 
     def _kill(self, sessions: Sequence[ServerSession], deadline: float | None) -> None:
         # One batch: a thousand round trips would be slow.
@@ -60,14 +44,6 @@ class MariadbServer(ManagedServer):
     def make_writable(self, deadline: float | None = None, *, events: bool = False) -> None:
         wanted = init_connect.wants_scheduler(read_variables(self._server, ["init_connect"]).get("init_connect", ""))
         super().make_writable(deadline, events=events or wanted)
-
-    def _stop_waits_for(self) -> str:
-        # On 11.8, neither STOP SLAVE nor KILL interrupts a receiver that waits for a greeting.
-        for channel in read_channels(self._server):
-            if channel.receiving and not channel.applying:
-                seconds = self._server.required_value("SELECT @@GLOBAL.slave_net_timeout")
-                return f"its connection attempt to {channel.address} to time out (slave_net_timeout is {seconds} s)"
-        return super()._stop_waits_for()
 
     def reset_replication(self, deadline: float | None = None) -> None:
         names = [channel.name for channel in read_channels(self._server)] or [""]
@@ -97,12 +73,7 @@ class MariadbServer(ManagedServer):
         if not self._cluster.connection_id:  # a dry run, for a source: all that it has is in its binlog
             return "@@GLOBAL.gtid_binlog_pos"
         # Its own writes are only in its binlog, and gtid_current_pos finds them only under its current server_id.
-        gtids = read_gtids(self._server)
-        assert isinstance(gtids.executed, MariadbState)
-        newest: dict[int, MariadbGtid] = {}
-        for gtid in (*gtids.executed, *gtids.applied):
-            newest[gtid.domain] = max(gtid, newest.get(gtid.domain, gtid), key=lambda g: g.sequence)
-        return quote(",".join(map(str, newest.values())))
+        return quote(str(read_gtids(self._server).highest()))
 
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
         dialect, name = self.dialect, self._first_channel().name
@@ -114,6 +85,5 @@ class MariadbServer(ManagedServer):
         self.execute(deadline(), dialect.change_source(options, name), dialect.start_replica(name))
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
-        assert isinstance(gtids, MariadbState)
-        position = ",".join(map(str, gtids.position().values()))
+        position = ",".join(map(str, MariadbState.expect(gtids).position().values()))
         return self._server.required_value(f"SELECT MASTER_GTID_WAIT('{position}', {seconds})") == "0"

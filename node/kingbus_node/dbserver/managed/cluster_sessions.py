@@ -1,0 +1,91 @@
+"""Tells this cluster's sessions on a managed server from those of clients and of other replicas."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.identity import STRIDE, ServerIdentity
+from kingbus_node.dbserver.facts.sessions import (
+    ServerSession,
+    read_binlog_readers,
+    read_registered_replicas,
+    read_sessions,
+)
+from kingbus_node.dbserver.queries import Queries
+
+_RECHECK_DELAY: Final = 0.2
+_MAX_MARIADB_READERS: Final = 3
+"""The most binlog dump threads that this cluster can have on MariaDB, including those of former leaders."""
+_SYSTEM_USERS: Final = frozenset({"system user", "event_scheduler"})
+_PROBE: Final = "FOR CHANNEL 'kingbus_"
+"""Part of the statements with which Kingbus tests a MySQL server. They do not concern its replication."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterIdentity:
+    """How this cluster appears on a server, to tell its own sessions from those of clients and other replicas."""
+
+    connection_id: int = 0  # the id of the admin connection
+    accounts: frozenset[str] = frozenset()  # the replication and admin users
+    uuid: str = ""  # the UUID and server_id with which the cluster registers as a replica
+    server_id: int = 0
+
+
+def read_clients(server: Queries, cluster: ClusterIdentity) -> list[ServerSession]:
+    """Return the client sessions: all except this cluster's and the server's own."""
+    return [
+        session
+        for session in read_sessions(server)
+        if session.id != cluster.connection_id
+        and session.user not in cluster.accounts | _SYSTEM_USERS
+        and not session.reads_binlog
+        and session.command not in ("Daemon", "Killed")
+    ]
+
+
+def describe_other_readers(server: Queries, cluster: ClusterIdentity) -> tuple[str, ...]:
+    """Return one message that names the binlog readers outside this cluster, or () if there are none.
+
+    Such readers receive unacknowledged transactions, and may acknowledge them.
+    """
+    readers = read_binlog_readers(server)
+    others = sorted({reader.user for reader in readers} - cluster.accounts) or [
+        replica.uuid or f"server_id {replica.server_id}"
+        for replica in read_registered_replicas(server)
+        if not _is_this_cluster(server, cluster, replica)
+    ]
+    most = 1 if server.dialect.has_server_uuid else _MAX_MARIADB_READERS  # a dump ends the one with the same UUID
+    if not others and len(readers) > most:
+        time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
+        others = ["an unregistered reader"] if len(read_binlog_readers(server)) > most else []
+    if not others:
+        return ()
+    advice = "point them at this cluster. One that has just left can stay listed for a minute"
+    return (f"has other readers of its binlog ({', '.join(others)}): {advice}",)
+
+
+def _is_this_cluster(server: Queries, cluster: ClusterIdentity, replica: ServerIdentity) -> bool:
+    if server.dialect.has_server_uuid:
+        return replica.uuid == cluster.uuid.lower()
+    return (replica.server_id - cluster.server_id) % STRIDE == 0
+
+
+def describe_running_stop(server: Queries, cluster: ClusterIdentity) -> str:
+    """Describe what a STOP REPLICA from any of this cluster's leaders is waiting for; '' if none is running."""
+    own = (session.statement for session in read_sessions(server) if session.user in cluster.accounts)
+    if not any(statement.startswith("STOP ") and _PROBE not in statement for statement in own):
+        return ""
+    return f"its replication is still stopping, and waits for {_stop_waits_for(server)}"
+
+
+def _stop_waits_for(server: Queries) -> str:
+    if server.dialect.is_mariadb:
+        # On 11.8, neither STOP SLAVE nor KILL interrupts a receiver that waits for a greeting.
+        for channel in read_channels(server):
+            if channel.receiving and not channel.applying:
+                seconds = server.required_value("SELECT @@GLOBAL.slave_net_timeout")
+                return f"its connection attempt to {channel.address} to time out (slave_net_timeout is {seconds} s)"
+    return "its current transaction or connection attempt to end"

@@ -1,0 +1,158 @@
+"""Polls a managed server. A poll changes nothing, and sends no statement that hangs while commits wait."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.events import list_events
+from kingbus_node.dbserver.facts.access import ACCESS_VARIABLES, Access
+from kingbus_node.dbserver.facts.channels import ChannelStatus, channel_options, read_channels
+from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC_STATUS, SEMI_SYNC_VARIABLES, SemiSync
+from kingbus_node.dbserver.facts.variables import Variables, read_persisted, read_status, read_variables
+from kingbus_node.dbserver.managed.blockers import backup_lock_holder
+from kingbus_node.dbserver.managed.cluster_sessions import (
+    ClusterIdentity,
+    describe_other_readers,
+    describe_running_stop,
+)
+from kingbus_node.dbserver.managed.requirements import JUDGED_VARIABLES, promotion_blockers
+from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.dbserver.managed.upstream import Upstream, retries_briefly, upstream_of
+from kingbus_node.dbserver.markers import has_unfinished_work
+from kingbus_node.dbserver.queries import Queries
+
+BOOT_TIME: Final = (
+    "SELECT UNIX_TIMESTAMP() - CAST(CAST(VARIABLE_VALUE AS UNSIGNED) AS SIGNED) "
+    "FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'"
+)
+"""The query for when a server started, in Unix seconds.
+
+Both values derive from the time at which the statement began, so no delay or clock step changes the result. Uptime
+wraps around if the clock is set to before the start, which the cast undoes.
+"""
+_POLLED_VARIABLES: Final = (
+    *("server_id", "server_uuid", "max_connections", "event_scheduler", "persisted_globals_load"),
+    *ACCESS_VARIABLES,
+    *SEMI_SYNC_VARIABLES,
+    *JUDGED_VARIABLES,
+)
+
+
+def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) -> PolledServer:
+    """Read a server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
+    dialect = server.dialect
+    variables = read_variables(server, (*_POLLED_VARIABLES, *dialect.required_for_failover))
+    status = read_status(server, ("threads_connected", *SEMI_SYNC_STATUS))
+    access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
+    other_readers = describe_other_readers(server, cluster)
+    mode_changed, starts_fenced = _startup_state(server, variables, access)
+    blockers = tuple(promotion_blockers(dialect, variables, semi_sync, read_grants(server)))
+    # MySQL (seen on 8.4.2) crashes if its list of sources is read while a dump has dropped that table. A server
+    # that is being loaded is not a replica, and gets its GTIDs from Kingbus only afterwards.
+    channels = read_channels(server)
+    may_be_loading = not channels and ((is_routine and access.is_read_only) or not read_gtids(server).executed)
+    has_list = None if may_be_loading else _has_list(server)
+    upstream = _upstream(server, channels, has_list) if channels else None
+    disabled_events = _disabled_events(server)
+    # Read the GTIDs after the other state, so that they include every commit made before the semi-sync state was read.
+    gtids = read_gtids(server)
+    return PolledServer(
+        dialect=dialect,
+        identity=ServerIdentity.of(variables),
+        access=access,
+        semi_sync=semi_sync,
+        gtids=gtids,
+        upstream=upstream,
+        has_list=has_list,
+        mode_changed=mode_changed,
+        starts_fenced=starts_fenced,
+        scheduler_on=variables.get("event_scheduler", "ON") == "ON",
+        disabled_events=disabled_events,
+        is_full=int(status["threads_connected"]) >= int(variables["max_connections"]),
+        blockers=blockers,
+        other_readers=other_readers,
+        binlog_filters=(),
+        backup="" if upstream is None else _describe_backup(server),
+        stopping="" if upstream is None else describe_running_stop(server, cluster),
+        unproven_boot=_unproven_boot(server),
+        unfinished=has_unfinished_work(server),
+    )
+
+
+def read_upstream(server: Queries) -> Upstream | None:
+    """Return the state of replication, or None if the server is no replica. This is cheaper than a poll."""
+    channels = read_channels(server)
+    return _upstream(server, channels, _has_list(server)) if channels else None
+
+
+def _upstream(server: Queries, channels: Sequence[ChannelStatus], has_list: bool | None) -> Upstream:
+    options = dict(channels[0].options)
+    if server.dialect.has_source_list:
+        for row in _performance_schema(server, "replication_connection_configuration", channels[0].name) or ():
+            options |= channel_options(server.dialect, row)
+        # SHOW REPLICA STATUS does not tell whether the list is in use, but nothing else needs so few retries.
+        options.setdefault("CONNECTION_AUTO_FAILOVER", int(retries_briefly(options)))
+    return upstream_of(channels, options, has_list=bool(has_list))
+
+
+def _has_list(server: Queries) -> bool | None:
+    if not server.dialect.has_source_list:
+        return False
+    rows = _performance_schema(server, "replication_asynchronous_connection_failover", "")
+    return None if rows is None else bool(rows)
+
+
+def _performance_schema(server: Queries, table: str, channel: str) -> Sequence[Mapping[str, str | None]] | None:
+    """Return a channel's rows of a replication table, or None if the account lacks the optional SELECT."""
+    try:
+        return server.table(f"SELECT * FROM performance_schema.{table} WHERE CHANNEL_NAME = {quote(channel)}")
+    except (QueryError, Refused):
+        return None
+
+
+def _disabled_events(server: Queries) -> tuple[str, ...] | None:
+    with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
+        events = list_events(server, "STATUS <> 'ENABLED'", server.dialect.brief_query_prefix)
+        return tuple(sorted(event.name for event in events))
+    return None
+
+
+def _describe_backup(server: Queries) -> str:
+    holder = "" if server.dialect.is_mariadb else backup_lock_holder(server)
+    return holder and f"cannot stop replication while {holder} holds LOCK INSTANCE FOR BACKUP: end the backup first"
+
+
+def _startup_state(server: Queries, variables: Variables, access: Access) -> tuple[bool, bool | None]:
+    """Return whether the access mode has changed since startup, and whether the server starts fenced (or None)."""
+    if server.dialect.has_set_persist:
+        persisted = read_persisted(server)
+        fenced = all(persisted.get(name) == "ON" for name in ("super_read_only", "offline_mode"))
+        changed = server.required_value(
+            "SELECT COUNT(*) FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'DYNAMIC' "
+            "AND VARIABLE_NAME IN ('read_only', 'super_read_only', 'offline_mode')"
+        )
+        return changed != "0", fenced and variables.get("persisted_globals_load") == "ON"
+    changed = server.required_value(
+        "SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES "
+        "WHERE VARIABLE_NAME IN ('READ_ONLY', 'INIT_CONNECT') AND GLOBAL_VALUE_ORIGIN = 'SQL'"
+    )
+    if changed != "0":
+        return True, None
+    return False, access.is_fenced and access.is_read_only
+
+
+def _unproven_boot(server: Queries) -> int | None:
+    if not server.dialect.has_set_persist:
+        return None
+    from_files = server.required_value(
+        "SELECT COUNT(*) FROM performance_schema.variables_info "
+        "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE', 'DYNAMIC')"
+    )
+    return int(server.required_value(BOOT_TIME)) if from_files == "0" else None
