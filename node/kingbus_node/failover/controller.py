@@ -117,8 +117,7 @@ class FailoverController:
 
     def outlook(self) -> Outlook:
         seen = self._topology.observe()
-        voters = sum(member.role != "learner" for member in self._cluster.members())
-        return Outlook(self._protection(seen), server_health(seen), next_failover(seen, voters, self._failover_refusal))
+        return Outlook(self._protection(seen), server_health(seen), next_failover(seen, self._failover_refusal))
 
     def _protection(self, seen: Observation) -> Protection:
         return protection(seen, self._errors) if self._topology.is_polled else Protection("off")
@@ -266,7 +265,7 @@ class FailoverController:
             self.thread.wait(leader_term)
             return
         if self._topology.metadata.cluster_uuid:
-            with contextlib.suppress(ConfigError), self._topology.polling() as settings:
+            with contextlib.suppress(ConfigError), self._topology.polling(leader_term) as settings:
                 self._reconcile(leader_term, settings)
         self._sleep(leader_term, _ROUND_INTERVAL)
 

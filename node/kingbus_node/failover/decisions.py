@@ -9,7 +9,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.observation import Observation, may_change
-from kingbus_node.failover.protection import Reason, is_repointing, why_starts_unfenced
+from kingbus_node.failover.protection import Reason, is_repointing, why_no_failover, why_starts_unfenced
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Writable
@@ -126,7 +126,7 @@ def skipping_replicas(seen: Observation) -> list[str]:
         if endpoint != seen.source
         and source is not None
         and (status := poll.current) is not None
-        and status.dialect.flavor is Flavor.MARIADB
+        and not status.dialect.has_server_uuid
         and status.upstream is not None
         and status.identity.server_id == source.identity.server_id
     ]
@@ -163,23 +163,57 @@ def is_failover_due(seen: Observation) -> bool:
     return is_silent and seen.reader.state is not SourceState.CONNECTED
 
 
+class Obstacle(Enum):
+    """A reason why there can be no automatic failover."""
+
+    NEEDS_MYSQL = auto()
+    NO_GTIDS = auto()
+    SINGLE_NODE = auto()
+    UNPROTECTED = auto()
+    NO_CANDIDATE = auto()
+
+
+def failover_obstacle(seen: Observation) -> Obstacle | None:
+    """Return what rules out an automatic failover, as far as that is known without asking the nodes and the candidate.
+    The leader acts on this, and status reports it before the failover is due.
+    """
+    if seen.state.flavor is Flavor.MARIADB:  # its replicas cannot test whether they reach the source
+        return Obstacle.NEEDS_MYSQL
+    if why_no_failover(seen.state):
+        return Obstacle.NO_GTIDS
+    if not seen.has_other_voter:
+        return Obstacle.SINGLE_NODE
+    if not seen.is_protected or seen.state.flavor is None:
+        return Obstacle.UNPROTECTED
+    is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in seen.polls.values())
+    if seen.polls and is_known and not seen.promotable() and not seen.awaits_repointing():
+        return Obstacle.NO_CANDIDATE
+    return None
+
+
 def automatic_target(seen: Observation) -> Address | None:
     """Return the candidate for an automatic failover: the one that has applied the most of the log. None if no failover
-    is due yet. Raises CommandRejected if one is due, but there can be none.
+    is due, or no candidate is ready yet. Raises CommandRejected if one is due, but there can be none.
     """
     if not is_failover_due(seen):
         return None
+    if (obstacle := failover_obstacle(seen)) is None:
+        return min(seen.promotable(), key=seen.missing_count, default=None)
     down = describe_outage(seen)
-    if seen.state.flavor is not Flavor.MYSQL:
-        raise CommandRejected(f"{down}. Automatic failover needs MySQL: run `kingbus source promote`")
-    seen.require_gtids()
-    if not seen.is_protected:
-        text = f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
-        raise CommandRejected(text)
-    target = min(seen.promotable(), key=seen.missing_count, default=None)
-    if target is None and not seen.awaits_repointing():
-        raise CommandRejected(f"{down}, and no candidate can be promoted")
-    return target
+    refusals = {
+        Obstacle.NEEDS_MYSQL: f"{down}. Automatic failover needs MySQL: run `kingbus source promote`",
+        Obstacle.NO_GTIDS: str(why_no_failover(seen.state)),
+        Obstacle.SINGLE_NODE: describe_unconfirmed(down),
+        Obstacle.UNPROTECTED: (
+            f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
+        ),
+        Obstacle.NO_CANDIDATE: f"{down}, and no candidate can be promoted",
+    }
+    raise CommandRejected(refusals[obstacle])
+
+
+def describe_unconfirmed(outage: str) -> str:
+    return f"{outage}, but no other node confirms that: not failing over"
 
 
 def requested_target(seen: Observation, target: Address | None) -> Address:

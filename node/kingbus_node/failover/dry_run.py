@@ -8,7 +8,8 @@ from typing import Final
 
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.executor import RecordingExecutor
-from kingbus_node.dbserver.managed.base import ClusterIdentity, ManagedServer
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
@@ -36,9 +37,8 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     seen = topology.observe()
     poll = seen.poll(former)
     source = poll.status or candidate
-    upstream = seen.upstream_for(former, source.upstream, has_list=source.has_list) or borrowed(
-        Upstream("THIS CLUSTER", 3306, "REPLICATION USER")
-    )
+    placeholder = borrowed(Upstream("THIS CLUSTER", 3306, "REPLICATION USER"))
+    upstream = seen.upstream_for(former, source.upstream, has_list=source.has_list) or placeholder
     events = topology.metadata.event_scheduler
 
     def prepare(server: ManagedServer) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.connect import connect_admin
@@ -61,26 +62,41 @@ class LastPoll:
     @property
     def lost_gtids(self) -> str:
         """The GTIDs that the log had before the poll, and that the server lacks. A source has lost them."""
-        return "" if self.status is None or self.log_gtids is None else self.status.lost_gtids(self.log_gtids)
+        if self.status is None or self.log_gtids is None:
+            return ""
+        return str(compare(self.status.gtids, self.log_gtids).missing(ignore_unknown_domains=True))
 
     @property
     def is_behind(self) -> bool:
         status, earlier = self.current, self.earlier_gtids
-        if (
-            status is None or not earlier or not isinstance(earlier, type(status.gtids.executed))
-        ):  # or of the other flavor
+        if status is None or not earlier or earlier.flavor is not status.dialect.flavor:
             return False
-        return bool(status.unapplied_gtids(earlier))
+        return bool(unapplied_gtids(status, earlier))
+
+
+def unapplied_gtids(status: PolledServer, log_gtids: ExecutedSet) -> str:
+    """Return those of the log's GTIDs that a server has not applied, as text. It may have deleted idle domains."""
+    return str(compare(status.gtids, log_gtids).unapplied(ignore_unknown_domains=True))
 
 
 MayChange = Callable[[Address, PolledServer], bool]
 """Returns whether Kingbus may change a server: make it start fenced, and raise its max_connections."""
+IsComparable = Callable[[Address, PolledServer], bool]
+"""Returns whether a poll that has just ended may be compared with the log from now on. If not, it is dropped."""
 
 
 class _Poller:
-    def __init__(self, endpoint: Address, settings: SourceSettings, log: ReadableLog, may_change: MayChange) -> None:
+    def __init__(
+        self,
+        endpoint: Address,
+        settings: SourceSettings,
+        log: ReadableLog,
+        may_change: MayChange,
+        is_comparable: IsComparable,
+    ) -> None:
         self.last_poll = LastPoll(at=time.monotonic())
         self._may_change = may_change
+        self._is_comparable = is_comparable
         self._endpoint = endpoint
         self._settings = settings
         self._limit = ConnectionLimit(endpoint)
@@ -125,6 +141,8 @@ class _Poller:
                         with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
                             server.persist_fencing()
                     self._limit.adjust(server, status)
+                if self._is_comparable(self._endpoint, status):
+                    self.last_poll = LastPoll(status, at=started, log_gtids=log_gtids, earlier_gtids=earlier_gtids)
             except ServerError as error:
                 self._fail(str(error), refused=isinstance(error, Refused))
                 if server is not None:
@@ -133,8 +151,6 @@ class _Poller:
             except Exception as error:
                 logger.exception("unexpected error while polling %s", self._endpoint)
                 self._fail(str(error))
-            else:
-                self.last_poll = LastPoll(status, at=started, log_gtids=log_gtids, earlier_gtids=earlier_gtids)
             self._interrupter.stopped.wait(_INTERVAL)
         if server is not None:
             server.close()
@@ -176,9 +192,13 @@ def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSet
 class ServerMonitor:
     """The pollers of all managed servers. Thread-safe. Call `close` once."""
 
-    def __init__(self, settings: SourceSettings, log: ReadableLog, may_change: MayChange) -> None:
+    def __init__(
+        self, settings: SourceSettings, log: ReadableLog, may_change: MayChange, is_comparable: IsComparable
+    ) -> None:
         """Start polling ``settings.servers``."""
-        self._pollers = {server: _Poller(server, settings, log, may_change) for server in settings.servers}
+        self._pollers = {
+            server: _Poller(server, settings, log, may_change, is_comparable) for server in settings.servers
+        }
 
     @property
     def polls(self) -> Mapping[Address, LastPoll]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import Config
 from kingbus_node.util.addresses import Address
 
@@ -25,13 +27,20 @@ def replica_address(config: Config) -> Address | None:
 
 
 def serving_nodes(cluster: Cluster, isolation: float) -> dict[Address, bool]:
-    """Return the known replica addresses, the leader's first, and whether each node is up. Call it on the leader.
+    """Return the cluster's `node_addresses`. Call it on the leader."""
+    return node_addresses(cluster.members(), cluster.info_of, isolation)
+
+
+def node_addresses(
+    members: Iterable[MemberStatus], info_of: Callable[[str], Mapping[str, str]], isolation: float
+) -> dict[Address, bool]:
+    """Return the known replica addresses, the leader's first, and whether each node is up.
     A node that has been silent for `isolation` seconds is down: it has ended its dumps, or it hangs.
     """
     nodes: dict[Address, bool] = {}
-    for member in sorted(cluster.members(), key=lambda member: not member.leader):
+    for member in sorted(members, key=lambda member: not member.leader):
         try:
-            address = Address.parse(cluster.info_of(member.address).get(INFO_SERVE, ""))
+            address = Address.parse(info_of(member.address).get(INFO_SERVE, ""))
         except ValueError:
             continue
         is_up = member.leader or (member.reachable and (member.contact or 0.0) < isolation)

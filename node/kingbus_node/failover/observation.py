@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.cluster.filtered_replicas import find_filtered
 from kingbus_node.config.schema import Config
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
@@ -24,8 +24,7 @@ from kingbus_node.failover.protection import (
     why_no_failover,
 )
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
-from kingbus_node.serve.filtered_replicas import find_filtered
-from kingbus_node.source.metadata import source_identity, unlogged_gtids
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.metadata import Metadata
@@ -44,6 +43,7 @@ class Observation:
     source: Address  # the one that `state` names
     reader: SourceStatus
     nodes: Mapping[Address, bool]  # the nodes' addresses for replicas, and whether each node is up
+    has_other_voter: bool  # there is a node to ask whether it reaches the source
     filtered_users: frozenset[str]
     repoint_failures: Mapping[Address, str]  # why a replica that is still stranded could not be repointed
 
@@ -63,6 +63,10 @@ class Observation:
         """Return a server's status, if it has been polled recently and since it was last changed."""
         poll = self.poll(endpoint)
         return None if poll.outdated else poll.current
+
+    def with_poll(self, endpoint: Address, poll: LastPoll) -> Observation:
+        """Return a copy with another poll of a server. That poll must have ended before `state` was read."""
+        return replace(self, polls={**self.polls, endpoint: poll})
 
     def require_gtids(self) -> None:
         """Raise CommandRejected if servers cannot be compared with the log."""
@@ -98,8 +102,7 @@ class Observation:
 
     def errant_gtids(self, status: PolledServer) -> str:
         """Return the server's errant transactions: those that are not in the log, as text."""
-        executed = self.state.executed
-        return "" if executed is None else status.errant_gtids(executed, unlogged_gtids(self.state))
+        return "" if self.state.executed is None else compare(status.gtids, self.state).describe_errant()
 
     def is_this_cluster(self, upstream: Upstream | None) -> bool:
         """Return whether a replica has connected to its source, and that source is this cluster."""
@@ -121,7 +124,7 @@ class Observation:
 
     def needs_fencing(self, endpoint: Address, status: PolledServer) -> bool:
         """Return whether a server is an old source that has not become a consistent replica."""
-        return self.is_detached(status) and self.was_source(endpoint, status.identity.key)
+        return self.was_source(endpoint, status.identity.key) and self.is_detached(status)
 
     def replicates_here(self, status: PolledServer) -> bool:
         return status.upstream is not None and self.is_this_cluster(status.upstream) and not status.upstream.problem
@@ -197,11 +200,11 @@ class Observation:
         return [Address.parse(candidate.server) for candidate in self.candidates() if candidate.able]
 
     def missing_count(self, endpoint: Address) -> int:
-        """Return how many of the log's transactions a MySQL server has not applied; 0 if that is unknown."""
+        """Return how many of the log's transactions a server of its flavor has not applied; 0 if that is unknown."""
         status, log_gtids = self.status(endpoint), self.state.executed
-        if status is None or not isinstance(log_gtids, GtidSet) or not isinstance(status.gtids.executed, GtidSet):
+        if status is None or log_gtids is None:
             return 0
-        return (log_gtids - status.gtids.executed).count
+        return log_gtids.count_beyond(status.gtids.executed)
 
     def awaits_repointing(self) -> bool:
         """Return whether no candidate can be promoted now, but one is about to be repointed."""
@@ -229,12 +232,16 @@ def _has_connected_here(config: Config, state: LogState, upstream: Upstream | No
 
 
 def _has_foreign_position(state: LogState, status: PolledServer) -> bool:
-    """Return whether a MariaDB replica has applied only GTIDs that the log lacks. MariaDB knows its source by the
-    server_id alone, which another Kingbus cluster may have too.
+    """Return whether a replica is of the other flavor, or is a MariaDB that has applied only GTIDs that the log lacks.
+    MariaDB knows its source by the server_id alone, which another Kingbus cluster may have too.
     """
-    log_gtids = state.executed
-    if not isinstance(log_gtids, MariadbState) or not status.gtids.applied:
+    if state.executed is None:
         return False
-    return all(
-        (log_gtids.last_sequence(gtid.domain, gtid.server) or 0) < gtid.sequence for gtid in status.gtids.applied
-    )
+    return status.dialect.flavor is not state.flavor or compare(status.gtids, state).has_foreign_position()
+
+
+def looks_errant(state: LogState, status: PolledServer) -> bool:
+    """Return whether a replica has transactions that `state` lacks. It may have got them from a later state."""
+    if status.upstream is None or status.dialect.flavor is not state.flavor:
+        return False
+    return bool(compare(status.gtids, state).errant())

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from kingbus_node.binlog.constants import Flavor
+from kingbus_node.failover.decisions import Obstacle, failover_obstacle
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import Protection, Reason, unprotected_reasons, why_no_failover, why_not_replica
@@ -124,7 +124,7 @@ def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacl
     return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=refusal or "")
 
 
-def next_failover(seen: Observation, voters: int, refusal: str | None) -> NextFailover | None:
+def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None:
     """Return what will happen to a failing source; None if it works, or if it is left to an administrator.
     `refusal`: why the last attempt to start an automatic failover gave up.
     """
@@ -139,7 +139,7 @@ def next_failover(seen: Observation, voters: int, refusal: str | None) -> NextFa
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
     if failover.mode != "automatic":
         return None
-    why, advice = (refusal, "") if refusal else _obstacle(seen, voters)
+    why, advice = (refusal, "") if refusal else _describe_obstacle(seen)
     if why:
         why = f"{why}. {advice}" if advice and is_silent else why  # do not advise replacing a source that answers
         return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
@@ -153,20 +153,30 @@ def next_failover(seen: Observation, voters: int, refusal: str | None) -> NextFa
     return NextFailover("waiting", f"{will} {when}, unless a node or the candidate reaches the source", round(left, 1))
 
 
-def _obstacle(seen: Observation, voters: int) -> tuple[str, str]:
-    """Return why `TopologyReconciler.fail_over_if_down` will refuse, as far as that is known before it tries, and what
-    to do instead. Either may be empty.
-    """
-    if seen.state.flavor is Flavor.MARIADB:
-        return "that needs MySQL", "Run `kingbus source promote`"
-    if why := why_no_failover(seen.state):
-        return why, ""
-    if voters < 2:
-        return "a single node cannot tell a failed source from a failed network", "Run `kingbus source promote`"
-    if not seen.is_protected:
-        return "the source was not protected", "To fail over anyway, run `kingbus source promote --accept-loss`"
-    is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in seen.polls.values())
-    has_candidate = seen.promotable() or seen.awaits_repointing()
-    if seen.polls and is_known and not has_candidate:
-        return "no candidate can be promoted", ""
-    return "", ""
+def _describe_obstacle(seen: Observation) -> tuple[str, str]:
+    """Return why there will be no automatic failover, and what to do instead. Either may be empty."""
+    promote = "`kingbus source promote`"
+    first = rewind_first(server_health(seen))
+    match failover_obstacle(seen):
+        case None:
+            return "", ""
+        case Obstacle.NEEDS_MYSQL:
+            return "that needs MySQL", f"Run {first}{promote}"
+        case Obstacle.NO_GTIDS:
+            return str(why_no_failover(seen.state)), ""
+        case Obstacle.SINGLE_NODE:
+            return "a single node cannot tell a failed source from a failed network", f"Run {first}{promote}"
+        case Obstacle.UNPROTECTED:
+            advice = f"To fail over anyway, run {first}`kingbus source promote --accept-loss`"
+            return "the source was not protected", advice
+        case Obstacle.NO_CANDIDATE:
+            return "no candidate can be promoted", ""
+
+
+def rewind_first(servers: Sequence[ServerHealth]) -> str:
+    """Return the words to put before the advice to promote, if no candidate can be promoted until it is rewound."""
+    others = [server for server in servers if server.role != "source"]
+    if any(server.state == "up" and not server.obstacle for server in others):
+        return ""
+    errant = next((server for server in others if server.errant_gtids), None)
+    return "" if errant is None else f"`kingbus source rejoin {errant.server} --rewind`, and then "

@@ -14,6 +14,7 @@ from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, 
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.history import announce_failover
+from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
@@ -183,14 +184,15 @@ class PromotionRunner:
             is_stranded = repointer.check(leader_term, self._topology.observe(), target, status, urgent=True)
             if not is_stranded and (status.upstream is None or status.upstream.problem):
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
-                lacks = f" lacks {missing}, and" if (missing := status.unapplied_gtids(log_gtids)) else ":"
+                lacks = f" lacks {missing}, and" if (missing := unapplied_gtids(status, log_gtids)) else ":"
                 raise CommandRejected(f"{request.to}{lacks} {why}")
             if self._has_recovered(failed):
                 timeout = _CATCH_UP_TIMEOUT
             if timeout is not None and time.monotonic() - started > timeout:
                 if status.stopping:
                     raise _not_ready(target, status.stopping)
-                text = f"{request.to} is too far behind for a switchover: it lacks {status.unapplied_gtids(log_gtids)}"
+                missing = unapplied_gtids(status, log_gtids)
+                text = f"{request.to} is too far behind for a switchover: it lacks {missing}"
                 raise CommandRejected(f"{text}. Let it catch up and try again")
 
     def _check_current(self, leader_term: LeaderTerm, request: Promotion) -> None:

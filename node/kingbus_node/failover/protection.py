@@ -12,14 +12,14 @@ from enum import StrEnum
 from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.restarts import ignores_persisted_settings
-from kingbus_node.source.metadata import source_identity, unlogged_gtids
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
@@ -103,9 +103,9 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
         yield lost
         return
     log_gtids = state.executed
-    errant = "" if log_gtids is None else status.errant_gtids(log_gtids, unlogged_gtids(state))
+    errant = "" if log_gtids is None else compare(status.gtids, state).describe_errant()
     # Do not advise a server with errant transactions to rejoin, which would be refused.
-    if status.upstream is not None or (not errant and log_gtids is not None and status.unapplied_gtids(log_gtids)):
+    if status.upstream is not None or (not errant and log_gtids is not None and unapplied_gtids(status, log_gtids)):
         yield from _replication_problems(endpoint, status, state, server_id)
     if status.access.mode is AccessMode.READ_WRITE:
         yield WRITABLE
@@ -142,10 +142,10 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
             f"{skips} a former source ({former}), and would silently skip that server's transactions. Run "
             f"`kingbus source rejoin {endpoint} --rebuild`"
         )
-    if state.executed is not None and (lost := status.lost_own_writes(state.executed)):
+    if lost := compare(status.gtids, state).lost_own_writes(status.identity):
         return (
-            f"has lost transactions that it wrote itself, and would skip them as a replica: {lost}. Run "
-            f"`kingbus source rejoin {endpoint} --rewind`, or else --rebuild"
+            f"has lost transactions that it wrote itself, and would skip them as a replica: {lost.to_json()}. "
+            f"Run `kingbus source rejoin {endpoint} --rewind`, or else --rebuild"
         )
     return None
 
@@ -158,9 +158,9 @@ def _may_be_empty(status: PolledServer, state: LogState) -> bool:
 
 
 def _lacks_writes_of(identity: str, status: PolledServer, state: LogState) -> bool:
-    if not (isinstance(state.executed, GtidSet) and isinstance(status.gtids.executed, GtidSet)):
+    if state.executed is None or not status.dialect.has_server_uuid:  # its own GTIDs look like that server's
         return True
-    return bool((state.executed - status.gtids.executed).only(parse_uuid(identity.removeprefix("uuid:"))))
+    return bool(compare(status.gtids, state).unapplied().written_by(identity.removeprefix("uuid:")))
 
 
 def source_identities(state: LogState) -> dict[str, str]:

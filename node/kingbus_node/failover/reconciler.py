@@ -25,6 +25,7 @@ from kingbus_node.failover.decisions import (
     decide_replica,
     decide_source,
     describe_outage,
+    describe_unconfirmed,
     is_failover_due,
     protected_servers,
     skipping_replicas,
@@ -185,7 +186,7 @@ class TopologyReconciler:
             self._cluster.transfer(reached, time.monotonic() + _TRANSFER_TIMEOUT)
             return
         if unanswered:
-            raise CommandRejected(f"{down}, but no other node confirms that: not failing over")
+            raise CommandRejected(describe_unconfirmed(down))
         with self._topology.connect(target) as server:
             if server.reaches(source):
                 raise CommandRejected(f"{down} from the cluster, but {target} reaches it: check the network")

@@ -15,6 +15,7 @@ from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.dry_run import recorded_statements
+from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
 from kingbus_node.failover.repoint import await_connected, repoint
@@ -148,7 +149,7 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
             raise CommandRejected(f"{endpoint} does not replicate: {why}. Correct that and try again")
         if not topology.observe().is_this_cluster(upstream):
             raise CommandRejected(f"{endpoint} replicates from {upstream.address}, which is not this cluster")
-        has_caught_up = log_gtids is None or not status.unapplied_gtids(log_gtids)
+        has_caught_up = log_gtids is None or not unapplied_gtids(status, log_gtids)
         if watched >= (_MIN_WATCH if has_caught_up else _MAX_WATCH):
             return
         time.sleep(_POLL_INTERVAL)

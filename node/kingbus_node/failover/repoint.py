@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Mapping
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -100,9 +101,7 @@ def repoint(
         mark_repointing(topology, leader_term, endpoint, repointing=True)
     home = (own_upstream(topology.metadata, endpoint) or upstream).address
     failures = []
-    addresses = _addresses(topology.observe(), endpoint, home, urgent=urgent)
-    # An address that hangs interrupts this loop, so it goes last: otherwise the others would never get their turn.
-    for address in sorted(addresses, key=lambda address: topology.hung_at.get(address, 0.0)):
+    for address in addresses_to_try(topology.observe(), endpoint, home, topology.hung_at, urgent=urgent):
         leader_term.check()
         try:
             server.repoint(address, topology.deadline)
@@ -141,8 +140,12 @@ def _failure(upstream: Upstream) -> str:
     return upstream.error or (f"no answer in {_CONNECT_TIMEOUT:g} s" if upstream.running else "replication has stopped")
 
 
-def _addresses(seen: Observation, endpoint: Address, home: Address, *, urgent: bool) -> list[Address]:
-    """Return the addresses to try for the server at `endpoint`, whose own setting is `home`."""
+def addresses_to_try(
+    seen: Observation, endpoint: Address, home: Address, hung_at: Mapping[Address, float], *, urgent: bool
+) -> list[Address]:
+    """Return the addresses to try for the server at `endpoint`, whose own setting is `home`.
+    `hung_at`: when each address last kept a replica from stopping.
+    """
     nodes, servers = seen.nodes, {*seen.config.source.servers, seen.source}
     others = [
         address
@@ -151,8 +154,11 @@ def _addresses(seen: Observation, endpoint: Address, home: Address, *, urgent: b
         if is_up and address != home and address not in servers and (endpoint.is_loopback or not address.is_loopback)
     ]
     if home in nodes:
-        return [home, *others] if nodes[home] else others
-    return [home, *others] if urgent else [home]
+        addresses = [home, *others] if nodes[home] else others
+    else:
+        addresses = [home, *others] if urgent else [home]
+    # An address that hangs interrupts the attempt, so it goes last: otherwise the others would never get their turn.
+    return sorted(addresses, key=lambda address: hung_at.get(address, 0.0))
 
 
 def mark_repointing(topology: Topology, leader_term: LeaderTerm, endpoint: Address, *, repointing: bool) -> None:

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
@@ -17,11 +18,12 @@ from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor
-from kingbus_node.failover.nodes import serving_nodes
-from kingbus_node.failover.observation import Observation, may_change
+from kingbus_node.failover.nodes import node_addresses
+from kingbus_node.failover.observation import Observation, looks_errant, may_change
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.settings import first_endpoint, managed_settings
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion
 from kingbus_node.store.readable import ReadableLog
@@ -32,6 +34,7 @@ from kingbus_node.util.errors import CommandRejected, Rejection
 _POLL_INTERVAL: Final = 0.005
 _POLL_WAIT: Final = 3.0
 _COMMIT_TIMEOUT: Final = 10.0
+_BARRIER_TIMEOUT: Final = 2.0
 _REPOINT_WAIT: Final = 20.0
 _REPOINT_POLL_INTERVAL: Final = 0.1
 
@@ -99,10 +102,10 @@ class Topology:
     # Observing
 
     @contextlib.contextmanager
-    def polling(self) -> Iterator[SourceSettings]:
+    def polling(self, leader_term: LeaderTerm) -> Iterator[SourceSettings]:
         """Poll the servers for the duration of the block, and yield the settings in use. Raises ConfigError."""
         settings = self.settings()
-        monitor = ServerMonitor(settings, self._log, self._may_change)
+        monitor = ServerMonitor(settings, self._log, self._may_change, partial(self._is_comparable, leader_term))
         try:
             self._monitor = monitor
             yield settings
@@ -113,6 +116,21 @@ class Topology:
     def _may_change(self, endpoint: Address, status: PolledServer) -> bool:
         return may_change(self.config, self._log.state, endpoint, status)  # `observe` would wait for the Raft thread
 
+    def _is_comparable(self, leader_term: LeaderTerm, endpoint: Address, status: PolledServer) -> bool:
+        """Return whether this node's log has all that a server, which was just polled, can have got from the cluster.
+
+        A follower can serve a transaction before this node has applied its commit, or after another node has become
+        the leader. Either would make a healthy replica look errant.
+        """
+        polled_at = time.monotonic()
+        if endpoint == self.source() or not looks_errant(self._log.state, status):
+            return True
+        try:
+            leader_term.barrier(polled_at + _BARRIER_TIMEOUT)
+        except ConsensusError:
+            return False
+        return polled_at < self.deadline()
+
     def observe(self) -> Observation:
         """Return the last poll of each server, with the state of the log and the cluster after it."""
         monitor = self._monitor
@@ -120,13 +138,15 @@ class Topology:
         state = self._log.state
         # After the state: a poll from before a promotion must not be judged by the roles after it.
         changed_at = self._changed_at.copy()
+        members = self._cluster.members()
         return Observation(
             config=self.config,
             polls={at: replace(poll, outdated=poll.at < changed_at.get(at, 0.0)) for at, poll in polls.items()},
             state=state,
             source=first_endpoint(self.config, state.metadata),
             reader=self._ingest.status(),
-            nodes=serving_nodes(self._cluster, self.config.raft.isolation),
+            nodes=node_addresses(members, self._cluster.info_of, self.config.raft.isolation),
+            has_other_voter=any(member.role == "voter" and not member.leader for member in members),
             filtered_users=frozenset(self._filtered_users()),
             repoint_failures=self.repoint_failures.copy(),
         )
@@ -141,8 +161,7 @@ class Topology:
         status = server.poll()
         # A replica can have a transaction whose commit this node has not applied yet.
         leader_term.barrier(time.monotonic() + _COMMIT_TIMEOUT)
-        seen = self.observe()
-        return replace(seen, polls={**seen.polls, endpoint: LastPoll(status, at=started, log_gtids=log_gtids)}), status
+        return self.observe().with_poll(endpoint, LastPoll(status, at=started, log_gtids=log_gtids)), status
 
     def observe_for_promotion(self) -> Observation:
         """Wait for polls from which a candidate can be chosen, and for the repointing of the only ones that could."""
@@ -212,8 +231,7 @@ class Topology:
     def record_upstreams(self, leader_term: LeaderTerm, found: Mapping[Address, Upstream]) -> None:
         """Record how these servers reach this cluster, so that they can rejoin after losing their settings."""
         filtered, servers = self._filtered_users(), self.settings().servers
-        full = {endpoint: upstream for endpoint, upstream in found.items() if upstream.user not in filtered}
-        self.record(leader_term, lambda metadata: upstream_changes(metadata, full, servers))
+        self.record(leader_term, lambda metadata: upstream_changes(metadata, found, servers, filtered))
 
 
 def _is_complete(polls: Mapping[Address, LastPoll]) -> bool:

@@ -20,8 +20,13 @@ _LIST: Final = ("CONNECTION_AUTO_FAILOVER", "CONNECT_RETRY", "RETRY_COUNT")
 """The options that make a MySQL replica move along its list of sources."""
 
 
-def upstream_changes(metadata: Metadata, found: Mapping[Address, Upstream], servers: Collection[Address]) -> Changes:
-    """Return the metadata that records the `found` settings, and forgets those of servers other than `servers`."""
+def upstream_changes(
+    metadata: Metadata, found: Mapping[Address, Upstream], servers: Collection[Address], filtered_users: Collection[str]
+) -> Changes:
+    """Return the metadata that records the `found` settings, and forgets those of servers other than `servers`.
+    Settings with one of the `filtered_users` are left out.
+    """
+    found = {endpoint: upstream for endpoint, upstream in found.items() if upstream.user not in filtered_users}
     channels = {**metadata.channels, **{str(at): Channel(*_account(up), up.options) for at, up in found.items()}}
     changes = Metadata.channels.to({name: channels[name] for name in map(str, servers) if name in channels})
     accounts = [_account(upstream) for upstream in found.values()]

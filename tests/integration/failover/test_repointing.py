@@ -209,7 +209,9 @@ def test_rejoin_moves_a_replica_off_a_dead_node_and_keeps_its_file_position(stag
 
 def test_rejoin_fails_if_the_applier_stops(stage):
     source, candidate = roles(stage)
-    unlogged = ["SET sql_log_bin = 0", *(["SET GLOBAL super_read_only = 0"] * (source.flavor is Flavor.MYSQL))]
+    unlogged = ["SET sql_log_bin = 0"]
+    if source.flavor is Flavor.MYSQL:
+        unlogged.append("SET GLOBAL super_read_only = 0")
     candidate.sql("STOP REPLICA", *unlogged, f"INSERT INTO {TABLE} VALUES (2, 2)")
     source.sql(f"INSERT INTO {TABLE} VALUES (2, 2)")
     try:

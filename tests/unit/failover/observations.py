@@ -7,9 +7,14 @@ from dataclasses import replace
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import Config
-from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.semi_sync import SemiSync
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
@@ -25,6 +30,41 @@ READING = SourceStatus(SourceState.CONNECTED, DB1, semi_sync=True)
 RECONNECTING = SourceStatus(SourceState.CONNECTING, DB1, error="lost")
 NODES = {Address("n3", 3306): True, Address("n1", 3306): True, Address("n2", 3306): False}
 PROTECTED = Metadata.protected.to([str(DB1)])
+FENCED, READ_ONLY, WRITABLE = Access(True, True), Access(False, True), Access(False, False)
+ENFORCED = SemiSync(
+    is_installed=True,
+    is_enabled=True,
+    is_active=True,
+    timeout=2**32 - 1,
+    wait_point="AFTER_SYNC",
+    waits_without_replicas=True,
+)
+NO_SEMI_SYNC = replace(ENFORCED, is_enabled=False, is_active=False)
+MYSQL = PolledServer(
+    dialect=Dialect.of("8.4.3"),
+    identity=ServerIdentity(2, UUID2),
+    access=READ_ONLY,
+    semi_sync=NO_SEMI_SYNC,
+    gtids=ServerGtids(GtidSet()),
+    upstream=None,
+    has_list=False,
+    mode_changed=False,
+    starts_fenced=True,
+    unproven_boot=None,
+    scheduler_on=True,
+    disabled_events=(),
+    is_full=False,
+    unfinished=False,
+    blockers=(),
+    other_readers=(),
+    binlog_filters=(),
+    backup="",
+    stopping="",
+)
+"""A read-only server without transactions, replication or problems."""
+MARIADB = replace(
+    MYSQL, dialect=Dialect.of("11.8.2-MariaDB"), identity=ServerIdentity(2), gtids=ServerGtids(MariadbState())
+)
 
 
 def gtids(count):
@@ -33,14 +73,12 @@ def gtids(count):
 
 
 def source_status(count=10, **changes):
-    return replace(
-        ServerStatus(Flavor.MYSQL, "8.4.3", "1", f"uuid:{UUID1}", AccessMode.READ_WRITE, gtids(count)), **changes
-    )
+    status = replace(MYSQL, identity=ServerIdentity(1, UUID1), access=WRITABLE, semi_sync=ENFORCED)
+    return replace(status, **{"gtids": ServerGtids(gtids(count)), **changes})
 
 
 def replica_status(count=10, **changes):
-    status = ServerStatus(Flavor.MYSQL, "8.4.3", "2", f"uuid:{UUID2}", AccessMode.READ_ONLY, gtids(count))
-    return replace(status, **{"upstream": UPSTREAM, "read_only": True, **changes})
+    return replace(MYSQL, **{"gtids": ServerGtids(gtids(count)), "upstream": UPSTREAM, **changes})
 
 
 def observation(polls=None, *, metadata=None, log=None, flavor=Flavor.MYSQL, mode="manual", **changes):
@@ -52,4 +90,4 @@ def observation(polls=None, *, metadata=None, log=None, flavor=Flavor.MYSQL, mod
     stored = Metadata({"cluster_uuid": "ours", **(metadata or {})})
     state = LogState(flavor=flavor, executed=executed_from_json(flavor, str(log)), metadata=stored)
     polls = {at: poll if isinstance(poll, LastPoll) else LastPoll(poll) for at, poll in (polls or {}).items()}
-    return replace(Observation(config, polls, state, DB1, READING, NODES, frozenset({"orders"}), {}), **changes)
+    return replace(Observation(config, polls, state, DB1, READING, NODES, True, frozenset({"orders"}), {}), **changes)

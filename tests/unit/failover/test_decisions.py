@@ -9,13 +9,18 @@ from unit.failover.observations import (
     DB1,
     DB2,
     DB3,
+    FENCED,
+    MARIADB,
+    NO_SEMI_SYNC,
     PROTECTED,
+    READ_ONLY,
     READING,
     RECONNECTING,
     UPSTREAM,
     UUID1,
     UUID2,
     UUID3,
+    WRITABLE,
     gtids,
     observation,
     replica_status,
@@ -25,30 +30,31 @@ from unit.failover.observations import (
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.decisions import (
+    Obstacle,
     ReplicaAction,
     SourceAction,
     SourceDecision,
     automatic_target,
     decide_replica,
     decide_source,
+    failover_obstacle,
     protected_servers,
     requested_target,
 )
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.outlook import protection, server_health, warnings
+from kingbus_node.failover.outlook import next_failover, protection, server_health, warnings
 from kingbus_node.store.metadata import KnownSource, Metadata, Writable
 from kingbus_node.util.errors import CommandRejected
 
-FENCED, READ_ONLY, WRITABLE = AccessMode.FENCED, AccessMode.READ_ONLY, AccessMode.READ_WRITE
 DOWN = LastPoll(source_status(), "connection refused", age=100)
 BEHIND = LastPoll(replica_status(3), earlier_gtids=gtids(8))
-THIRD = replica_status(server_id="3", identity=f"uuid:{UUID3}")
+THIRD = replica_status(identity=ServerIdentity(3, UUID3))
 WAS_SOURCE = Metadata.known_sources.to({"2": KnownSource(f"uuid:{UUID2}", str(DB2))})
-ERRANT = GtidSet.parse(f"{UUID1}:1-10,{UUID2}:1")
+ERRANT = ServerGtids(GtidSet.parse(f"{UUID1}:1-10,{UUID2}:1"))
 
 
 @pytest.mark.parametrize("age", [0, 5, 9.9])
@@ -58,13 +64,13 @@ def test_source_is_not_fenced_for_transactions_that_came_after_its_poll(age):
 
 
 def test_source_is_not_fenced_for_commits_that_wait_for_their_acknowledgement():
-    status = source_status(8, committing=GtidSet.parse(f"{UUID1}:9-10"))
+    status = source_status(gtids=ServerGtids(gtids(8), committing=GtidSet.parse(f"{UUID1}:9-10")))
     assert decide_source(observation({DB1: LastPoll(status, log_gtids=gtids(10))})).action is None
 
 
 @pytest.mark.parametrize(("mode", "action"), [(WRITABLE, SourceAction.FENCE), (FENCED, None)])
 def test_source_that_lacks_what_the_log_had_before_its_poll_is_fenced(mode, action):
-    decision = decide_source(observation({DB1: LastPoll(source_status(8, access_mode=mode), log_gtids=gtids(10))}))
+    decision = decide_source(observation({DB1: LastPoll(source_status(8, access=mode), log_gtids=gtids(10))}))
     assert (decision.action, decision.takes_writes) == (action, False)
     assert f"{UUID1}:9-10" in decision.problem
 
@@ -73,7 +79,7 @@ def test_source_that_lacks_what_the_log_had_before_its_poll_is_fenced(mode, acti
 def test_nothing_is_decided_from_a_poll_that_is_not_current(flaw):
     polls = {
         DB1: LastPoll(source_status(8), log_gtids=gtids(10), **flaw),
-        DB2: LastPoll(replica_status(executed=ERRANT), **flaw),
+        DB2: LastPoll(replica_status(gtids=ERRANT), **flaw),
     }
     seen = observation(polls, metadata=WAS_SOURCE)
     assert decide_source(seen) == SourceDecision()
@@ -83,11 +89,11 @@ def test_nothing_is_decided_from_a_poll_that_is_not_current(flaw):
 @pytest.mark.parametrize(
     ("changes", "reader", "action", "problem"),
     [
-        ({"semi_sync_enforced": False}, READING, SourceAction.ENFORCE_SEMI_SYNC, ""),
-        ({"semi_sync_enforced": False}, RECONNECTING, None, ""),
-        ({"access_mode": FENCED}, RECONNECTING, SourceAction.MAKE_WRITABLE, ""),
-        ({"access_mode": READ_ONLY, "mode_changed": True}, READING, None, "outside Kingbus"),
-        ({"access_mode": FENCED, "upstream": UPSTREAM}, READING, None, "configured as a replica"),
+        ({"semi_sync": NO_SEMI_SYNC}, READING, SourceAction.ENFORCE_SEMI_SYNC, ""),
+        ({"semi_sync": NO_SEMI_SYNC}, RECONNECTING, None, ""),
+        ({"access": FENCED}, RECONNECTING, SourceAction.MAKE_WRITABLE, ""),
+        ({"access": READ_ONLY, "mode_changed": True}, READING, None, "outside Kingbus"),
+        ({"access": FENCED, "upstream": UPSTREAM}, READING, None, "configured as a replica"),
     ],
 )
 def test_source_is_made_writable_unless_an_administrator_has_changed_it(changes, reader, action, problem):
@@ -101,13 +107,13 @@ def test_source_is_made_writable_unless_an_administrator_has_changed_it(changes,
     ("changes", "metadata", "action"),
     [
         pytest.param({}, WAS_SOURCE, None, id="a former source that replicates"),
-        pytest.param({"executed": ERRANT}, WAS_SOURCE, ReplicaAction.FENCE, id="with errant transactions"),
+        pytest.param({"gtids": ERRANT}, WAS_SOURCE, ReplicaAction.FENCE, id="with errant transactions"),
         pytest.param({"upstream": None}, WAS_SOURCE, ReplicaAction.FENCE, id="that does not replicate"),
-        pytest.param({"upstream": None, "access_mode": FENCED}, WAS_SOURCE, ReplicaAction.STOP_WRITES, id="events run"),
-        pytest.param({"executed": ERRANT}, {}, None, id="a candidate with errant transactions keeps its readers"),
-        pytest.param({"access_mode": WRITABLE}, {}, ReplicaAction.MAKE_READ_ONLY, id="a writable candidate"),
-        pytest.param({"access_mode": WRITABLE, "upstream": None}, {}, None, id="an unrelated server"),
-        pytest.param({"access_mode": WRITABLE, "upstream": replace(UPSTREAM, uuid="x")}, {}, None, id="its replica"),
+        pytest.param({"upstream": None, "access": FENCED}, WAS_SOURCE, ReplicaAction.STOP_WRITES, id="events run"),
+        pytest.param({"gtids": ERRANT}, {}, None, id="a candidate with errant transactions keeps its readers"),
+        pytest.param({"access": WRITABLE}, {}, ReplicaAction.MAKE_READ_ONLY, id="a writable candidate"),
+        pytest.param({"access": WRITABLE, "upstream": None}, {}, None, id="an unrelated server"),
+        pytest.param({"access": WRITABLE, "upstream": replace(UPSTREAM, uuid="x")}, {}, None, id="its replica"),
     ],
 )
 def test_only_a_former_source_is_fenced_and_an_unrelated_server_is_left_alone(changes, metadata, action):
@@ -120,9 +126,7 @@ def test_only_a_former_source_is_fenced_and_an_unrelated_server_is_left_alone(ch
 def test_mariadb_replica_of_another_cluster_with_the_same_server_id_is_left_alone(position, is_ours):
     applied, cluster_id = MariadbState.parse(position), observation().config.serve.server_id
     upstream = Upstream("balancer", 3306, "repl", server_id=cluster_id, receiver=Receiver.SEARCHING)
-    status = ServerStatus(
-        Flavor.MARIADB, "11.8", "2", "server_id:2", WRITABLE, applied, applied=applied, upstream=upstream
-    )
+    status = replace(MARIADB, access=WRITABLE, gtids=ServerGtids(applied, applied=applied), upstream=upstream)
     seen = observation({DB2: status}, flavor=Flavor.MARIADB, log="0-1-9")
     assert (decide_replica(seen, DB2, may_have_clients=False) is not None) is is_ours
     assert seen.is_stranded(DB2, status) is is_ours
@@ -135,7 +139,7 @@ def test_mariadb_replica_of_another_cluster_with_the_same_server_id_is_left_alon
         (source_status(11), {}, False, False),
         (source_status(11), PROTECTED, False, True),
         (source_status(11), PROTECTED, True, False),
-        (source_status(10, risks=("has semi-sync off",)), PROTECTED, False, False),
+        (source_status(10, semi_sync=NO_SEMI_SYNC), PROTECTED, False, False),
     ],
 )
 def test_source_is_protected_once_the_log_has_its_unacknowledged_commits(status, metadata, has_lapsed, protected):
@@ -170,3 +174,33 @@ def test_no_automatic_failover_until_polls_and_reader_have_both_failed(poll, rea
 def test_no_automatic_failover_from_an_unprotected_source():
     with pytest.raises(CommandRejected, match="--accept-loss"):
         automatic_target(observation({DB1: DOWN, DB2: replica_status()}, reader=RECONNECTING))
+
+
+def test_replica_of_the_other_flavor_is_left_alone():
+    upstream = Upstream("n1", 3306, "repl", server_id=7, receiver=Receiver.SEARCHING)
+    status = replace(MARIADB, access=WRITABLE, gtids=ServerGtids(MariadbState.parse("0-7-5")), upstream=upstream)
+    seen = observation({DB2: status})
+    assert decide_replica(seen, DB2, may_have_clients=False) is None
+    assert not seen.is_stranded(DB2, status)
+
+
+@pytest.mark.parametrize(
+    ("candidate", "situation", "obstacle"),
+    [
+        (MARIADB, {"flavor": Flavor.MARIADB}, Obstacle.NEEDS_MYSQL),
+        (replica_status(), {"has_other_voter": False}, Obstacle.SINGLE_NODE),
+        (replica_status(), {"metadata": {}}, Obstacle.UNPROTECTED),
+        (replica_status(gtids=ERRANT), {}, Obstacle.NO_CANDIDATE),
+    ],
+)
+def test_status_reports_as_blocked_what_the_leader_refuses(candidate, situation, obstacle):
+    settings = {"metadata": PROTECTED, "mode": "automatic", "reader": RECONNECTING, **situation}
+    seen = observation({DB1: DOWN, DB2: candidate}, **settings)
+    assert (failover_obstacle(seen), next_failover(seen, None).state) == (obstacle, "blocked")
+    with pytest.raises(CommandRejected, match="db1:3306 has been unreachable for 100 s"):
+        automatic_target(seen)
+
+
+def test_automatic_failover_waits_for_the_first_poll_of_a_candidate():
+    seen = observation({DB1: DOWN, DB2: LastPoll()}, metadata=PROTECTED, mode="automatic", reader=RECONNECTING)
+    assert (automatic_target(seen), next_failover(seen, None).state) == (None, "waiting")

@@ -5,9 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from unit.failover.observations import DB1, DB2, observation
+from unit.failover.observations import DB1, DB2, observation, source_status
 from unit.failover.test_repointing import replica, server
 
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.outlook import server_health
 from kingbus_node.failover.protection import unprotected_reasons
@@ -21,7 +24,7 @@ RECORDED = {"filtered_replicas": [[UUID, "orders"]]}
 
 def topology(status, metadata=None):
     """Return an observation whose only candidate has this status."""
-    source, status = replace(server(), server_id="1", identity="uuid:1"), replace(status, identity=f"uuid:{UUID}")
+    source, status = source_status(gtids=ServerGtids(GtidSet())), replace(status, identity=ServerIdentity(2, UUID))
     return observation({DB1: source, DB2: status}, metadata=metadata, log="")
 
 
@@ -60,7 +63,12 @@ def test_failover_does_not_wait_for_a_filtered_replica_to_be_repointed():
 
 @pytest.mark.parametrize(("other", "user"), [(ORDERS, None), (FULL, "repl")])
 def test_account_that_has_got_a_filter_since_it_was_stored_is_not_reused(other, user):
-    servers = topology(server(other), upstream_changes(Metadata(), {DB1: ORDERS}, [DB1, DB2]))
-    for status in (server(), server(ORDERS)):
-        upstream = servers.upstream_for(DB1, status)
+    servers = topology(server(other), upstream_changes(Metadata(), {DB1: ORDERS}, [DB1, DB2], ()))
+    for current in (None, ORDERS):
+        upstream = servers.upstream_for(DB1, current, has_list=False)
         assert (upstream and upstream.user) == user
+
+
+def test_filtered_account_is_not_stored():
+    metadata = Metadata(upstream_changes(Metadata(), {DB2: ORDERS, DB1: FULL}, [DB1, DB2], ["orders"]))
+    assert (list(metadata.channels), metadata.last_account.user) == ([str(DB1)], "repl")

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from unittest.mock import Mock
 
 import pytest
 from unit.admin.fakes import STATUS
 from unit.failover.observations import (
+    DB3,
+    MARIADB,
     PROTECTED,
     READING,
     RECONNECTING,
     UPSTREAM,
+    UUID2,
+    UUID3,
+    gtids,
     observation,
     replica_status,
     source_status,
@@ -19,9 +23,9 @@ from unit.failover.observations import (
 
 from kingbus_node.admin.health import assess
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.managed.status import ServerStatus
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health
@@ -31,7 +35,6 @@ from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address
 
 SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
-MARIADB = ServerStatus(Flavor.MARIADB, "11.8", "2", "id:2", AccessMode.READ_ONLY, MariadbState())
 NO = "Kingbus will not fail over automatically: "
 
 
@@ -40,7 +43,7 @@ def outlook(
     silent=40.0,
     error="refused",
     reader=SourceState.CONNECTING,
-    voters=3,
+    has_other_voter=True,
     refusal=None,
     mode="automatic",
     flavor=Flavor.MYSQL,
@@ -51,14 +54,17 @@ def outlook(
 ):
     upstream = UPSTREAM if able else replace(UPSTREAM, problem="has stopped replication")
     candidate = replica_status(upstream=replace(upstream, receiver=Receiver.SEARCHING) if repointing else upstream)
+    if flavor is Flavor.MARIADB:
+        candidate = MARIADB
     seen = observation(
         {SOURCE: LastPoll(source_status(), error, age=silent), OTHER: candidate},
         metadata=Metadata.promotion.to(promotion) | (PROTECTED if protected else {}),
         flavor=flavor,
         mode=mode,
         reader=READING if reader is SourceState.CONNECTED else RECONNECTING,
+        has_other_voter=has_other_voter,
     )
-    return next_failover(seen, voters, refusal)
+    return next_failover(seen, refusal)
 
 
 def test_failover_is_still_announced_while_the_only_candidate_is_being_repointed():
@@ -80,7 +86,7 @@ def test_countdown_is_what_remains_of_the_configured_time():
         ({"error": None, "silent": 0, "able": False}, "blocked", f"{NO}no candidate can be promoted"),
         ({"reader": SourceState.CONNECTED}, "waiting", "Kingbus will fail over automatically if the binlog connection"),
         ({"flavor": Flavor.MARIADB}, "blocked", f"{NO}that needs MySQL"),
-        ({"voters": 1}, "blocked", f"{NO}a single node"),
+        ({"has_other_voter": False}, "blocked", f"{NO}a single node"),
         ({"protected": False}, "blocked", f"{NO}the source was not protected"),
         ({"able": False}, "blocked", f"{NO}no candidate can be promoted"),
         ({"refusal": "db2 reaches it"}, "blocked", f"{NO}db2 reaches it"),
@@ -148,21 +154,30 @@ def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
 
 
 def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_source():
-    def problems(status: ServerStatus, log: str = "", sources=None) -> list[str]:
-        state = Mock(
-            flavor=Flavor.MARIADB, executed=MariadbState.parse(log), metadata=Metadata({"server_ids": sources})
-        )
-        poll = LastPoll(replace(status, starts_fenced=True))
+    def problems(status, log: str = "", sources=None) -> list[str]:
+        state = observation(flavor=Flavor.MARIADB, log=log, metadata={"server_ids": sources}).state
+        poll = LastPoll(status)
         return list(candidate_problems(OTHER, poll, state, 1))
 
     for log in ("", "0-1-5"):
         (problem,) = problems(MARIADB, log)
         assert "`kingbus replicas add" in problem
-    assert problems(MARIADB, sources={"2": ["id:2", str(OTHER)]}) == []
+    assert problems(MARIADB, sources={"2": ["server_id:2", str(OTHER)]}) == []
     assert "replicas add" not in "".join(problems(replace(MARIADB, upstream=Upstream("n1", 3307, "repl"))))
 
 
 def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():
     poll = LastPoll(MARIADB)
-    (problem,) = candidate_problems(OTHER, poll, Mock(flavor=Flavor.MYSQL), 1)
+    (problem,) = candidate_problems(OTHER, poll, observation().state, 1)
     assert "MySQL and MariaDB cannot replace each other" in problem
+
+
+@pytest.mark.parametrize("has_healthy_candidate", [False, True])
+def test_rewind_is_advised_before_the_promotion_if_the_only_candidate_is_errant(has_healthy_candidate):
+    errant = replica_status(gtids=ServerGtids(gtids(10) | GtidSet.parse(f"{UUID2}:1")))
+    polls = {SOURCE: LastPoll(source_status(), "refused", age=40), OTHER: errant}
+    if has_healthy_candidate:
+        polls[DB3] = replica_status(identity=ServerIdentity(3, UUID3))
+    found = next_failover(observation(polls, mode="automatic", reader=RECONNECTING), None)
+    first = "" if has_healthy_candidate else "`kingbus source rejoin db2:3306 --rewind`, and then "
+    assert found.text.endswith(f"To fail over anyway, run {first}`kingbus source promote --accept-loss`")

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from unittest.mock import Mock
+from dataclasses import replace
 
 import pytest
-from unit.failover.observations import DB1, DB2, observation
+from unit.failover.leader import Leader, member
+from unit.failover.observations import DB1, DB2, MYSQL, observation
 
-from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.errors import StillStopping
-from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, ChannelStatus, ThreadError
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
-from kingbus_node.failover.nodes import INFO_SERVE, replica_address, serving_nodes
-from kingbus_node.failover.repoint import _addresses, repoint
+from kingbus_node.failover.nodes import INFO_SERVE, node_addresses, replica_address
+from kingbus_node.failover.repoint import addresses_to_try, repoint
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
@@ -30,18 +26,13 @@ LIST = {"CONNECT_RETRY": 1, "RETRY_COUNT": 1, "CONNECTION_AUTO_FAILOVER": 1}
 
 def topology(**metadata):
     """Return an observation whose nodes are `NODES`."""
-    cluster = Mock()
-    cluster.members.return_value = [
-        SimpleNamespace(address=name, leader=name == "leader", reachable=name != "dead", contact=0.1) for name in NODES
-    ]
-    cluster.info_of = lambda name: {INFO_SERVE: NODES[name]} if NODES[name] else {}
-    return observation(metadata=metadata, nodes=serving_nodes(cluster, 1.0))
+    members = [member(name, leader=name == "leader", reachable=name != "dead") for name in NODES]
+    nodes = node_addresses(members, lambda name: {INFO_SERVE: NODES[name]} if NODES[name] else {}, 1.0)
+    return observation(metadata=metadata, nodes=nodes)
 
 
-def server(upstream=None, has_list=False):
-    return ServerStatus(
-        Flavor.MYSQL, "8.4.3", "2", "uuid:2", AccessMode.READ_ONLY, GtidSet(), upstream=upstream, has_list=has_list
-    )
+def server(upstream=None):
+    return replace(MYSQL, upstream=upstream)
 
 
 def replica(host="n2", io="Connecting", sql="Yes", errno=2003, uuid="ours", options=None, has_list=False):
@@ -94,7 +85,8 @@ def test_replica_that_an_interrupted_repointing_stopped_is_taken_up_again():
     ],
 )
 def test_load_balancer_is_left_only_for_a_failover_and_the_leader_is_tried_first(home, urgent, hosts):
-    assert [address.host for address in _addresses(topology(), DB2, Address(home, 3306), urgent=urgent)] == hosts
+    addresses = addresses_to_try(topology(), DB2, Address(home, 3306), {}, urgent=urgent)
+    assert [address.host for address in addresses] == hosts
 
 
 @pytest.mark.parametrize(
@@ -113,31 +105,42 @@ def test_replica_address_of_a_node(serve, peer, expected):
 
 def test_server_gets_its_own_settings_back_and_another_server_none_of_its_files():
     own = Upstream("n1", 3306, "repl", tls=True, options={**LIST, "SSL_CA": "/ca.pem", "SSL_VERIFY_SERVER_CERT": 1})
-    servers = topology(**upstream_changes(Metadata(), {DB2: own}, [DB1, DB2]))
-    assert servers.upstream_for(DB2, server(has_list=True)) == own
-    assert servers.upstream_for(DB1, server(has_list=True)).options == {**LIST, "SSL_VERIFY_SERVER_CERT": 0}
-    without_list = servers.upstream_for(DB1, server(has_list=False)).options
+    servers = topology(**upstream_changes(Metadata(), {DB2: own}, [DB1, DB2], ()))
+    assert servers.upstream_for(DB2, None, has_list=True) == own
+    assert servers.upstream_for(DB1, None, has_list=True).options == {**LIST, "SSL_VERIFY_SERVER_CERT": 0}
+    without_list = servers.upstream_for(DB1, None, has_list=False).options
     assert (without_list["CONNECTION_AUTO_FAILOVER"], without_list["RETRY_COUNT"]) == (0, ENDLESS_RETRIES)
 
 
 def test_upstream_that_an_older_release_stored_is_used_with_unlimited_retries():
-    upstream = topology(upstream=["n1", 3306, "repl", True]).upstream_for(DB1, server())
+    upstream = topology(upstream=["n1", 3306, "repl", True]).upstream_for(DB1, None, has_list=False)
     assert (upstream.address, upstream.user, upstream.tls) == (Address("n1", 3306), "repl", True)
     assert (upstream.options["CONNECT_RETRY"], upstream.options["RETRY_COUNT"]) == (1, ENDLESS_RETRIES)
 
 
 def test_server_does_not_get_a_retry_count_of_zero_back():
     own = Upstream("n1", 3306, "repl", options={"CONNECT_RETRY": 5, "RETRY_COUNT": 0})
-    upstream = topology(**upstream_changes(Metadata(), {DB2: own}, [DB1, DB2])).upstream_for(DB2, server())
+    upstream = topology(**upstream_changes(Metadata(), {DB2: own}, [DB1, DB2], ())).upstream_for(
+        DB2, None, has_list=False
+    )
     assert upstream.options == {"CONNECT_RETRY": 5, "RETRY_COUNT": ENDLESS_RETRIES}
 
 
-def test_repointing_tries_an_address_that_hung_last():
-    seen, candidate = topology(repointing=[str(DB2)]), Mock()
-    marked = Mock(observe=lambda: seen, state=seen.state, metadata=seen.metadata, hung_at={})
-    candidate.upstream.return_value = replica("balancer").upstream
-    candidate.repoint.side_effect = StillStopping("it waits for a greeting")
+def test_addresses_that_hung_are_tried_last_and_the_latest_at_the_end():
+    balancer = Address("balancer", 3306)
+    addresses = addresses_to_try(topology(), DB2, balancer, {balancer: 20.0, Address("n3", 3306): 10.0}, urgent=True)
+    assert [address.host for address in addresses] == ["n1", "n3", "balancer"]
+
+
+def test_repointing_remembers_an_address_that_hung():
+    leader, tried = Leader({}, metadata={"repointing": [str(DB2)]}), []
+
+    def hang(address, _deadline):
+        tried.append(address.host)
+        raise StillStopping("it waits for a greeting")
+
+    leader.server.status, leader.server.repoint = replica("balancer"), hang
     for _ in range(2):
         with pytest.raises(StillStopping):
-            repoint(marked, Mock(), DB2, candidate, urgent=True)
-    assert [call.args[0].host for call in candidate.repoint.call_args_list] == ["balancer", "n3"]
+            repoint(leader, leader.term, DB2, leader.server, urgent=True)
+    assert tried == ["balancer", "n3"]

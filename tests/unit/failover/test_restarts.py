@@ -5,18 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from unit.failover.observations import FENCED, MYSQL, WRITABLE
 
-from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.dbserver.facts.access import AccessMode
-from kingbus_node.dbserver.managed.status import ServerStatus
 from kingbus_node.failover.restarts import boot_changes, ignores_persisted_settings
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 
 DB = Address("db2", 3306)
-CANDIDATE = ServerStatus(Flavor.MYSQL, "8.4.2", "2", "uuid:2", AccessMode.READ_ONLY, GtidSet(), unproven_boot=1000)
-SOURCE = replace(CANDIDATE, access_mode=AccessMode.READ_WRITE)
+CANDIDATE = replace(MYSQL, unproven_boot=1000)
+SOURCE = replace(CANDIDATE, access=WRITABLE)
 
 
 def stored(last=None, exact=None):
@@ -31,9 +28,7 @@ def stored(last=None, exact=None):
         pytest.param(stored([999, False], [999, False]), SOURCE, True, id="quick restart"),
         pytest.param(stored([5000, False], [5000, False]), SOURCE, True, id="restart with the clock set back"),
         pytest.param(stored([1000, True], [1000, True]), CANDIDATE, True, id="confirmed mark"),
-        pytest.param(
-            stored([900, True], [900, True]), replace(SOURCE, access_mode=AccessMode.FENCED), False, id="starts fenced"
-        ),
+        pytest.param(stored([900, True], [900, True]), replace(SOURCE, access=FENCED), False, id="starts fenced"),
         pytest.param(stored([1007, False]), SOURCE, False, id="older leader polled slowly"),
         pytest.param(stored([900, False]), CANDIDATE, True, id="restart since the older leader"),
         pytest.param(stored([1000, True]), CANDIDATE, False, id="older leader marked a candidate"),

@@ -3,60 +3,42 @@
 from __future__ import annotations
 
 import time
-from types import SimpleNamespace
-from unittest.mock import MagicMock, Mock
 
 import pytest
+from unit.failover.leader import Leader, member
 from unit.failover.observations import (
     DB1,
     DB2,
+    MYSQL,
     PROTECTED,
     READING,
     RECONNECTING,
-    UPSTREAM,
+    UUID1,
     UUID2,
     gtids,
-    observation,
     replica_status,
     source_status,
 )
 
 from kingbus_node.dbserver.errors import Disconnected, Refused
-from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.promotion import PromotionRunner
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.topology import Topology
+from kingbus_node.failover.rejoin import check_rejoin
+from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.store.metadata import KnownSource, Metadata, Promotion
 from kingbus_node.util.errors import CommandRejected
 
 
-class Leader:
-    """A topology whose routine polls are given, and whose connections all lead to `server`."""
-
-    def __init__(self, polls, **settings):
-        seen = observation(polls, **settings)
-        self.state, self.polls, self.server, self.term = seen.state, dict(seen.polls), MagicMock(), Mock()
-        self.server.__enter__.return_value = self.server
-        self.ingest, self.promote, cluster = Mock(), Mock(), Mock(members=list, contact=0.0)
-        self.ingest.status.return_value = seen.reader
-        self.ingest.metadata.commit = self._commit
-        self.topology = Topology(
-            seen.config, SimpleNamespace(state=self.state), cluster, self.ingest, lambda: ["orders"]
-        )
-        self.topology._monitor = SimpleNamespace(polls=self.polls)
-        self.topology.connect = Mock(return_value=self.server)
-        self.reconciler = TopologyReconciler(self.topology, cluster, self.ingest, Mock(), self.promote)
-
-    def _commit(self, _term, make, _what):
-        self.state.metadata |= make(self.state.metadata)
+def reconciler(leader, promote=None):
+    return TopologyReconciler(leader, leader.cluster, leader.ingest, None, promote)
 
 
 def test_failed_change_of_one_server_keeps_source_status():
     """Otherwise the metadata would keep calling the source protected, whatever its polls show."""
     poll = LastPoll(source_status(), at=time.monotonic() - 1)
-    topology = Leader({DB1: poll, DB2: poll}).topology
-    topology.connect.side_effect = Disconnected("it does not answer")
+    topology = Leader({DB1: poll, DB2: poll})
+    topology.connect_error = Disconnected("it does not answer")
     with pytest.raises(Disconnected), topology.connect_for_changes(DB2):
         pass
     seen = topology.observe()
@@ -71,17 +53,17 @@ def test_source_is_not_fenced_unless_a_second_poll_confirms_the_loss():
         return source_status(10)
 
     leader.server.poll = poll
-    leader.reconciler.reconcile_source(leader.term)
-    leader.server.fence.assert_not_called()
+    reconciler(leader).reconcile_source(leader.term)
+    assert leader.server.changes == []
     assert leader.state.metadata.writable is not False
 
 
 def test_source_is_fenced_once_a_second_poll_confirms_the_loss():
     leader = Leader({DB1: LastPoll(source_status(8), log_gtids=gtids(10))})
-    leader.server.poll.return_value = source_status(8)
+    leader.server.status = source_status(8)
     with pytest.raises(CommandRejected, match="has lost transactions"):
-        leader.reconciler.reconcile_source(leader.term)
-    leader.server.fence.assert_called_once()
+        reconciler(leader).reconcile_source(leader.term)
+    assert leader.server.changes == ["fence", "stop writes"]
     assert leader.state.metadata.writable is False
 
 
@@ -89,39 +71,71 @@ def test_source_is_fenced_once_a_second_poll_confirms_the_loss():
 def test_replica_is_not_fenced_for_a_transaction_whose_commit_the_leader_has_yet_to_apply(committed, fenced):
     known = Metadata.known_sources.to({"2": KnownSource(f"uuid:{UUID2}", str(DB2))})
     leader = Leader({DB2: replica_status(11)}, metadata=known)
-    leader.server.poll.return_value = replica_status(11)
+    leader.server.status = replica_status(11)
     leader.term.barrier = lambda _: setattr(leader.state, "executed", gtids(committed))
-    leader.reconciler.reconcile_replicas(leader.term)
-    assert leader.server.fence.called is fenced
+    reconciler(leader).reconcile_replicas(leader.term)
+    assert ("fence" in leader.server.changes) is fenced
 
 
 @pytest.mark.parametrize("comes_back", [False, True])
 def test_no_automatic_failover_from_a_source_that_came_back_while_the_others_were_asked(comes_back):
     polls = {DB1: LastPoll(source_status(), "refused", age=100), DB2: replica_status()}
     leader = Leader(polls, metadata=PROTECTED, mode="automatic", reader=RECONNECTING)
-    leader.reconciler._ask_voters = lambda _: (None, False)
+    promotions = []
+    deciding = reconciler(leader, lambda _term, promotion: promotions.append(promotion.to))
+    deciding._ask_voters = lambda _: (None, False)
 
     def reaches(_source):
-        leader.ingest.status.return_value = READING if comes_back else RECONNECTING
+        leader.reader = READING if comes_back else RECONNECTING
         return False
 
     leader.server.reaches = reaches
-    leader.reconciler.fail_over_if_down(leader.term)
-    assert leader.promote.called is not comes_back
+    deciding.fail_over_if_down(leader.term)
+    assert promotions == ([] if comes_back else [str(DB2)])
 
 
 @pytest.mark.parametrize("error", [None, Disconnected("timed out"), Refused("denied")])
 def test_promotion_tries_a_source_again_whose_last_poll_failed(error):
     """Otherwise one lost poll would turn a switchover into a failover."""
     leader = Leader({DB1: LastPoll(source_status(), "timed out")})
-    leader.topology.connect.side_effect = error
-    runner = PromotionRunner(leader.topology, leader.ingest, Mock())
+    leader.connect_error = error
+    runner = PromotionRunner(leader, leader.ingest, None)
     old = runner._connect_old_source(Promotion(1, str(DB2), str(DB1)), DB1)
     assert old is (None if error else leader.server)
 
 
-def test_filtered_account_is_not_stored():
+@pytest.mark.parametrize(("role", "has_other_voter"), [("voter", True), ("witness", False), ("learner", False)])
+def test_only_a_node_that_would_be_asked_about_the_source_counts_for_an_automatic_failover(role, has_other_voter):
     leader = Leader({})
-    leader.topology.record_upstreams(leader.term, {DB2: Upstream("n1", 3306, "orders", uuid="ours"), DB1: UPSTREAM})
-    metadata = leader.state.metadata
-    assert (list(metadata.channels), metadata.last_account.user) == ([str(DB1)], "repl")
+    leader.members = [member("n3", leader=True), member("n1", role=role)]
+    assert leader.observe().has_other_voter is has_other_voter
+
+
+def test_poll_of_a_replica_that_is_ahead_waits_for_the_leader_to_apply_its_commits():
+    leader, status = Leader({}), replica_status(11)
+    leader.term.barrier = lambda _: setattr(leader.state, "executed", gtids(11))
+    assert leader._is_comparable(leader.term, DB2, status)
+    assert leader.observe().errant_gtids(status) == ""
+
+
+@pytest.mark.parametrize(("endpoint", "count", "is_kept"), [(DB2, 11, False), (DB2, 10, True), (DB1, 11, True)])
+@pytest.mark.parametrize("doubt", ["nothing commits", "no quorum contact"])
+def test_poll_of_a_replica_that_is_ahead_is_dropped_if_another_node_may_lead(doubt, endpoint, count, is_kept):
+    def time_out(_deadline):
+        raise DeadlineError("not committed")
+
+    leader = Leader({})
+    if doubt == "nothing commits":
+        leader.term.barrier = time_out
+    else:
+        leader.cluster.contact = time.monotonic() - 3600
+    assert leader._is_comparable(leader.term, endpoint, replica_status(count)) is is_kept
+
+
+def test_statements_for_a_mysql_that_cannot_be_polled_are_valid_on_8_4(monkeypatch):
+    monkeypatch.setattr("kingbus_node.failover.rejoin.plaintext_password", lambda *_: "secret")
+    monkeypatch.setattr("kingbus_node.failover.rejoin.source_identity", lambda _: f"uuid:{UUID1}")
+    leader = Leader({}, metadata={"upstream": ["n1", 3306, "repl", False]})
+    stop, change, start = check_rejoin(leader, DB2, MYSQL.identity.key, "2").statements
+    assert (stop, start) == ("STOP REPLICA", "START REPLICA")
+    assert change.startswith("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'n1'")

@@ -1,4 +1,4 @@
-"""The result of polling a server, and its comparison with the log: errant and lost transactions."""
+"""The result of polling a server, and the settings with which a server starts fenced."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet, parse_uuid
-from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.access import Access
 from kingbus_node.dbserver.facts.gtids import ServerGtids
@@ -80,53 +77,3 @@ class PolledServer:
     def risks(self) -> tuple[str, ...]:
         """The reasons why clients may see commits that the cluster lacks. Fencing ends all but `binlog_filters`."""
         return (*semi_sync_risks(self.semi_sync), *self.other_readers, *self.binlog_filters)
-
-    def unapplied_gtids(self, log_gtids: ExecutedSet) -> str:
-        if isinstance(log_gtids, GtidSet) and isinstance(self.gtids.executed, GtidSet):
-            return str(log_gtids - self.gtids.executed)
-        assert isinstance(log_gtids, MariadbState)
-        assert isinstance(self.gtids.executed, MariadbState)
-        newest = log_gtids.position().values()
-        # Idle domains can be deleted from a server's state, so ignore unknown ones, unless all are unknown.
-        known = [
-            gtid for gtid in newest if self.gtids.executed.newest(gtid.domain) or self.gtids.applied.newest(gtid.domain)
-        ]
-        return ",".join(str(gtid) for gtid in known or newest if not self._has(gtid))
-
-    def lost_gtids(self, log_gtids: ExecutedSet) -> str:
-        """Return the GTIDs in `log_gtids` that a source has lost, as text. Commits that wait for an ack are not
-        lost.
-        """
-        return self.unapplied_gtids(log_gtids - self.gtids.committing if isinstance(log_gtids, GtidSet) else log_gtids)
-
-    def _has(self, gtid: MariadbGtid) -> bool:
-        applied = self.gtids.applied.newest(gtid.domain)
-        return self._wrote(gtid) or (applied is not None and applied.sequence >= gtid.sequence)
-
-    def lost_own_writes(self, log_gtids: ExecutedSet) -> str:
-        """Return the GTIDs in `log_gtids` that this server wrote and then lost, as text. Replication would skip
-        them.
-        """
-        if isinstance(log_gtids, GtidSet) and isinstance(self.gtids.executed, GtidSet):
-            return str((log_gtids - self.gtids.executed - self.gtids.committing).only(parse_uuid(self.identity.uuid)))
-        assert isinstance(log_gtids, MariadbState)
-        server_id = self.identity.server_id
-        return ",".join(str(gtid) for gtid in log_gtids if gtid.server == server_id and not self._wrote(gtid))
-
-    def _wrote(self, gtid: MariadbGtid) -> bool:
-        assert isinstance(self.gtids.executed, MariadbState)
-        return (self.gtids.executed.last_sequence(gtid.domain, gtid.server) or 0) >= gtid.sequence
-
-    def errant_gtids(self, log_gtids: ExecutedSet, unlogged: GtidSet) -> str:
-        """Return the errant transactions (those not in `log_gtids`), as text. For `unlogged`, see `unlogged_gtids`."""
-        if isinstance(log_gtids, GtidSet) and isinstance(self.gtids.executed, GtidSet):
-            return str((self.gtids.executed | self.gtids.committing) - log_gtids - unlogged)
-        assert isinstance(log_gtids, MariadbState)
-        assert isinstance(self.gtids.executed, MariadbState)
-        errant = []
-        for gtid in self.gtids.executed:
-            last = log_gtids.last_sequence(gtid.domain, gtid.server)
-            if last is None or last < gtid.sequence:
-                first = gtid if last is None else gtid._replace(sequence=last + 1)
-                errant.append(str(gtid) if first == gtid else f"{first} to {gtid}")
-        return ",".join(errant)
