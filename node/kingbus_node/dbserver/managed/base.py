@@ -22,7 +22,6 @@ from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.facts.sessions import (
     ServerSession,
-    read_binlog_readers,
     read_sessions,
 )
 from kingbus_node.dbserver.facts.variables import read_variables
@@ -188,9 +187,6 @@ class ManagedServer(ABC):
     def has_active_clients(self) -> bool:
         """Return whether a client that has not been killed is running a statement, which may be a commit."""
         return any(s.command != "Sleep" for s in read_clients(self._server, self._cluster))
-
-    def binlog_readers(self) -> Sequence[ServerSession]:
-        return read_binlog_readers(self._server)
 
     def _kill(self, sessions: Sequence[ServerSession], deadline: float | None) -> None:
         for session in sessions:

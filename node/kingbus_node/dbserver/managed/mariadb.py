@@ -59,19 +59,19 @@ class MariadbServer(ManagedServer):
             "AUTO_POSITION": 1,
             **supported_options(dialect, upstream.options),
         }
-        self._control_replication(
-            deadline(), dialect.stop_replica()
-        )  # first: a running applier would move the position
-        self.execute(deadline(), self.position_statement(), dialect.change_source(options), dialect.start_replica())
-
-    def position_statement(self) -> str:
-        """Return the statement after which a stopped replica continues behind its last transaction."""
-        return f"SET GLOBAL gtid_slave_pos = {self._last_position()}"
+        # Stop first: a running applier would move the position.
+        self._control_replication(deadline(), dialect.stop_replica())
+        # A dry run describes an old source, and all that a source has is in its binlog.
+        position = self._server.after_changes(self._last_position, "@@GLOBAL.gtid_binlog_pos")
+        self.execute(
+            deadline(),
+            f"SET GLOBAL gtid_slave_pos = {position}",
+            dialect.change_source(options),
+            dialect.start_replica(),
+        )
 
     def _last_position(self) -> str:
         """Return the position after the server's last transaction, as SQL."""
-        if not self._cluster.connection_id:  # a dry run, for a source: all that it has is in its binlog
-            return "@@GLOBAL.gtid_binlog_pos"
         # Its own writes are only in its binlog, and gtid_current_pos finds them only under its current server_id.
         return quote(str(read_gtids(self._server).highest()))
 
