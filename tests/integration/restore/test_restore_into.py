@@ -19,9 +19,10 @@ from support.servers.restoring_into import RELEASES, ArchivedSource, channels, r
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
-from kingbus_node.dbserver.managed.status import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
@@ -128,7 +129,7 @@ class Accident(ArchivedSource):
     def loaded_server(self) -> Server:
         """Return the shared server, with the first backup loaded by hand."""
         server = self.empty_server()
-        with closing(DbaSession(Login("root"), Address("127.0.0.1", server.port))) as session:
+        with closing(DbaSession(Login("root"), Address("127.0.0.1", server.port), job=Job.FILL)) as session:
             session.run("DROP TABLE IF EXISTS mysql.kingbus_skipped_gtids")
             session.reset_gtids()
         client = [server.binaries.dump.parent / server.flavor, "--no-defaults", "--comments", "-uroot", "-h127.0.0.1"]
@@ -306,7 +307,7 @@ def test_killed_replay_continues(accident: Accident, number: signal.Signals) -> 
             try:
                 wait_until(lambda: is_blocked(server), 90, "the replay to wait for the table")
                 assert server.sql("SELECT 1 FROM information_schema.events WHERE status = 'ENABLED'") == []
-                with closing(DbaSession(Login("root"), Address("127.0.0.1", server.port))) as second:
+                with closing(DbaSession(Login("root"), Address("127.0.0.1", server.port), job=Job.FILL)) as second:
                     assert reason(second.lock, 0) is Reason.BUSY
             finally:
                 first.send_signal(number)

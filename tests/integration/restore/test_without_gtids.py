@@ -18,7 +18,7 @@ from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels, reason
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.managed.status import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import executed_gtids
