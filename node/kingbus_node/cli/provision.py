@@ -49,7 +49,10 @@ class Progress(Observer):
 
     def note(self, text: str) -> None:
         self.clear()
-        click.echo(f"{'-- ' * self.dry_run}{output.printable(text)}", err=not self.dry_run)
+        if self.dry_run:
+            click.echo(f"-- {output.printable(text)}")
+        else:
+            click.echo(output.printable(text), err=True)
 
     def show(self, server: Address, statements: Sequence[str]) -> None:
         if server != self._server:

@@ -22,6 +22,7 @@ from kingbus_node.config.loader import load_archive_config
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
@@ -49,7 +50,7 @@ def add(
         if options.source_defaults_file is not None:
             logins.append(Login.read(options.source_defaults_file))
         with first_login():
-            session = log_in(logins, server, observer, "--source-defaults-file")
+            session = log_in(logins, server, observer, "--source-defaults-file", Job.FILL)
         with closing(session):
             cluster = read_cluster(client, options.nodes)
             is_new = NewReplica(session, cluster, read_origin(client, session, cluster, options)).add(account)

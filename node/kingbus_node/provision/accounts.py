@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.grant_tables import accounts_by_plugin
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.provision.plugins import loaded_plugins
 
@@ -12,9 +13,9 @@ from kingbus_node.provision.plugins import loaded_plugins
 def check_series(session: DbaSession, name: str, version: tuple[int, ...], reason: Reason) -> None:
     """Raise OperationError unless the server can load a whole dump, `name`, that is from a server of `version`."""
     series = ".".join(map(str, version[:2]))
-    if session.version[:2] < version[:2]:
+    if session.dialect.series < version[:2]:
         raise OperationError(f"{name} is from version {series}: use a server that is not older", reason)
-    if not session.is_mariadb and version < (8,) <= session.version:
+    if not session.dialect.can_use_system_tables(version):
         raise OperationError(
             f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}. Use a "
             "MySQL 5.7 server, and upgrade it afterwards",
@@ -24,21 +25,16 @@ def check_series(session: DbaSession, name: str, version: tuple[int, ...], reaso
 
 def account_warnings(session: DbaSession, version: tuple[int, ...]) -> Iterator[str]:
     """Yield what a server still needs after it has loaded the system tables of `version`. Raises ServerError."""
-    if () < version[:2] < session.version[:2]:
-        upgrade = "run mariadb-upgrade on it" if session.is_mariadb else "restart it once with --upgrade=FORCE"
+    if () < version[:2] < session.dialect.series:
         yield (
             f"{session.address} gets the system tables of version {version[0]}.{version[1]}, with which statements "
-            f"such as GRANT may fail, in replication too. After this command, {upgrade}."
+            f"such as GRANT may fail, in replication too. After this command, {session.dialect.how_to_upgrade}."
         )
-    if session.is_mariadb or session.dry_run:  # MariaDB's view mysql.user may not work before the upgrade
-        return
     loaded = loaded_plugins(session)
-    accounts = session.connection.query(
-        "SELECT plugin, MIN(CONCAT(user, '@', host)), COUNT(*) FROM mysql.user WHERE plugin <> '' GROUP BY plugin"
-    )
-    for plugin, first, count in accounts:
+    accounts = session.after_changes(lambda: accounts_by_plugin(session)) or {}
+    for plugin, (first, count) in accounts.items():
         if plugin not in loaded:
-            others = f" and {int(str(count)) - 1} more" * (count != "1")
+            others = f" and {count - 1} more" if count > 1 else ""
             yield (
                 f"{first}{others} cannot log in to {session.address}, because it has not loaded {plugin}. Restart it "
                 "with that plugin, or give those accounts another one on the source and copy the data again."

@@ -8,19 +8,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.config.schema import SourceTls
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.session import DbaSession, variable_name
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import change, missing_options
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import Disconnected, Refused
-from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, LOGIN_ERRORS, ChannelStatus
+from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, LOGIN_ERRORS, ChannelStatus, supported_options
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.follow import Follower
@@ -28,7 +26,6 @@ from kingbus_node.provision.follow import Follower
 _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
 _NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
 _CONNECT_TIMEOUT: Final = 30.0  # long enough to get past two nodes that hang
-_MAX_PASSWORD: Final = 32  # bytes that MySQL stores for a channel; MariaDB has room for 96
 _CRASH_SAFE: Final = {"relay_log_recovery": "ON", "relay_log_info_repository": "TABLE"}
 
 
@@ -53,7 +50,7 @@ def check_account(session: DbaSession, cluster: ClusterView, account: Replicatio
             "goes out of date. Give a --user without a filter, or see docs/filters.md#a-filtered-replica",
             Reason.FILTERED,
         )
-    if len(account.password.encode()) > (limit := _MAX_PASSWORD * (3 if session.is_mariadb else 1)):
+    if len(account.password.encode()) > (limit := session.dialect.max_channel_password):
         raise OperationError(
             f"{session.address} cannot replicate with a password of over {limit} bytes. Give {account.user} a shorter "
             "one",
@@ -88,8 +85,7 @@ def replicates_from(session: DbaSession, cluster: ClusterView) -> bool:
     status = ReplicaChannel(session, default=True).status()
     if status is None or not (status.receiving and status.applying):
         return False
-    own = str(cluster.server_id) if session.is_mariadb else cluster.state.metadata.cluster_uuid
-    return status.source.name == own
+    return status.source.name == cluster.name_for(session.dialect)
 
 
 def attach(
@@ -99,24 +95,23 @@ def attach(
     server read-only.
     """
     channel, variables = ReplicaChannel(session, default=True), session.variables()
-    has_list = not session.is_mariadb and session.version >= (8, 0, 23) and at is None  # a list needs GTIDs
+    has_list = session.dialect.has_source_list and at is None  # a list needs GTIDs
     nodes = cluster.nodes if has_list else cluster.nodes[:1]
     session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")
     channel.stop()
     stop_writes(session)
-    timeout = min(_NET_TIMEOUT, int(variables[variable_name(variables, "replica_net_timeout")]))
+    timeout = min(_NET_TIMEOUT, int(variables["replica_net_timeout"]))
     change(session, {"replica_net_timeout": str(timeout)}, persist=True)
     options: dict[str, str | float] = {"SSL": int(session.has_tls), "CONNECT_RETRY": 1, "HEARTBEAT_PERIOD": timeout / 2}
     if account.ca:
         options |= {"SSL_CA": account.ca, "SSL_VERIFY_SERVER_CERT": 1}
-    if not session.is_mariadb:
-        # With a list, the count is that of the attempts before the next node.
-        options["RETRY_COUNT"] = 1 if len(nodes) > 1 else ENDLESS_RETRIES
+    # With a list, the count is that of the attempts before the next node.
+    options |= supported_options(session.dialect, {"RETRY_COUNT": 1 if len(nodes) > 1 else ENDLESS_RETRIES})
     if has_list:
         options["CONNECTION_AUTO_FAILOVER"] = int(len(nodes) > 1)
         add = "SELECT asynchronous_connection_failover_add_source('', {}, {}, '', 50)"
-        listed = [add.format(quote(node.host), node.port) for node in nodes]
-        session.run(f"DELETE FROM {_NODE_LIST} WHERE Channel_name = ''", *listed * (len(nodes) > 1))
+        listed = [add.format(quote(node.host), node.port) for node in nodes] if len(nodes) > 1 else []
+        session.run(f"DELETE FROM {_NODE_LIST} WHERE Channel_name = ''", *listed)
     first = nodes[zlib.crc32(str(session.address).encode()) % len(nodes)]  # spreads the replicas over the nodes
     channel.point_at(first, account.user, account.password, options, at=at)
     channel.start()
@@ -143,7 +138,7 @@ def stop_writes(session: DbaSession) -> None:
 
 def make_read_only(session: DbaSession) -> None:
     """Keep out all writes, on MySQL also an administrator's, and also after a restart where the server can."""
-    if not session.is_mariadb:
+    if session.dialect.has_super_read_only:
         session.run(f"SET {'PERSIST' if session.can_persist else 'GLOBAL'} super_read_only = 'ON'")
         session.assume({"super_read_only": "ON"})
 
@@ -153,11 +148,13 @@ def catch_up(session: DbaSession, cluster: ClusterView) -> None:
     of replication, and if the server then has an errant transaction.
     """
     session.observer.step(f"Wait until {session.address} has caught up")
-    if session.dry_run:
-        return
+    session.after_changes(lambda: _await_cluster(session, cluster))
+
+
+def _await_cluster(session: DbaSession, cluster: ClusterView) -> None:
     cluster.refresh()
-    _CatchUp(session, cluster.goal(session.position())).run()
-    if errant := cluster.errant_gtids(session, session.position()):
+    _CatchUp(session, cluster.goal(read_position(session))).run()
+    if errant := cluster.errant_gtids(session, read_position(session)):
         raise OperationError(
             f"{session.address} has the errant transactions {errant}: a client has written to it. Keep all clients "
             "away, and fill it again",
@@ -169,7 +166,7 @@ class _CatchUp(Follower):
     def __init__(self, session: DbaSession, goal: Position) -> None:
         super().__init__(session, ReplicaChannel(session, default=True))
         self._goal = goal
-        self._total = 0 if isinstance(goal, FilePosition) else _distance(session.position(), goal)
+        self._total = 0 if isinstance(goal, FilePosition) else goal.count_beyond(read_position(session))
 
     def run(self) -> None:
         self.wait(self._goal, connected=True)
@@ -189,15 +186,5 @@ class _CatchUp(Follower):
             file, offset = status.applied
             self._session.observer.progress(f"Catching up, in {file}", offset, 0)
         elif self._total:
-            done = self._total - _distance(position, self._goal)
+            done = self._total - self._goal.count_beyond(position)
             self._session.observer.progress("Catching up", done, self._total, "transactions")
-
-
-def _distance(position: ExecutedSet, goal: ExecutedSet) -> int:
-    """Return the number of transactions from `position` to `goal`; on MariaDB, an estimate."""
-    if isinstance(position, GtidSet) and isinstance(goal, GtidSet):
-        return (goal - position).count
-    assert isinstance(position, MariadbState)
-    assert isinstance(goal, MariadbState)
-    own = {domain: gtid.sequence for domain, gtid in position.position().items()}
-    return sum(max(0, last.sequence - own.get(domain, 0)) for domain, last in goal.position().items())

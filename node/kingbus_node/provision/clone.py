@@ -8,8 +8,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.session import SYSTEM_SCHEMAS, DbaSession
+from kingbus_node.dbserver.dba.position import read_position, reset_gtids
+from kingbus_node.dbserver.dba.privileges import Job, missing_privileges
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.events import list_events
@@ -19,8 +22,6 @@ from kingbus_node.provision.load import LOAD_LOCK, end_earlier_load
 from kingbus_node.provision.plugins import install_plugin, loaded_plugins
 
 _PLUGIN: Final = ("clone", "mysql_clone.so")
-_OLDEST: Final = (8, 0, 24)  # the first that can persist skip_replica_start
-_ANY_PATCH: Final = (8, 0, 37)  # from here on, the releases of a series can clone each other
 _SAME: Final = (
     *("version_compile_os", "version_compile_machine", "innodb_page_size", "innodb_data_file_path"),
     *("lower_case_table_names", "character_set_server", "collation_server", "character_set_filesystem"),
@@ -42,10 +43,9 @@ def clone_obstacle(donor: DbaSession, recipient: DbaSession) -> str:
 
 
 def _obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
-    oldest = min(donor.version, recipient.version)
-    if recipient.is_mariadb or oldest < _OLDEST:
+    if not (donor.dialect.can_clone and recipient.dialect.can_clone):
         yield "the clone plugin needs MySQL 8.0.24 or newer"
-    if donor.version != recipient.version and (donor.version[:2] != recipient.version[:2] or oldest < _ANY_PATCH):
+    if not recipient.dialect.can_clone_from(donor.dialect):
         yield "the servers have different versions"
     theirs, ours = donor.variables(), recipient.variables()
     for name in _SAME:
@@ -55,14 +55,16 @@ def _obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
         yield f"{recipient.address} would restart without its persisted settings"
     if donor.login.tls.mode.startswith("verify") and not ours.get("clone_ssl_ca"):
         yield f"without clone_ssl_ca, {recipient.address} would not verify the certificate of {donor.address}"
-    if not donor.position():  # they are what tells a finished clone from a failed one
+    if not read_position(donor):  # they are what tells a finished clone from a failed one
         yield f"{donor.address} has no GTIDs yet"
+    if missing := missing_privileges(donor.grants, donor.dialect, Job.CLONE):
+        yield f"{donor.login.user} lacks {', '.join(missing)} on {donor.address}"
     is_held = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
-    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and list_events(donor.executor, "STATUS = 'ENABLED'"):
+    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and list_events(donor, "STATUS = 'ENABLED'"):
         yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
     if table := donor.value(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME) FROM information_schema.TABLES WHERE ENGINE NOT IN ('InnoDB', "
-        f"'BLACKHOLE') AND TABLE_SCHEMA NOT IN ({', '.join(map(quote, SYSTEM_SCHEMAS))}) LIMIT 1"
+        f"'BLACKHOLE') AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) LIMIT 1"
     ):
         yield f"a clone would lack the rows of {table}, which is not an InnoDB table"
 
@@ -71,11 +73,12 @@ def clone(donor: DbaSession, recipient: DbaSession, command: journal.Command) ->
     """Replace the recipient's data, and reconnect its session after the restart, with the donor's login. Raises
     CloneFailedError, OperationError and ServerError.
     """
+    donor.take_on(Job.CLONE)
     try:
         for server in (donor, recipient):
             if _PLUGIN[0] not in loaded_plugins(server):
                 install_plugin(server, *_PLUGIN)
-        recipient.reset_gtids()
+        reset_gtids(recipient)
         make_read_only(recipient)  # for the restart: the donor's scheduled events must not run
         recipient.run(
             "SET GLOBAL super_read_only = 'OFF'",
@@ -87,12 +90,11 @@ def clone(donor: DbaSession, recipient: DbaSession, command: journal.Command) ->
     except (QueryError, Refused) as error:
         raise CloneFailedError(f"{recipient.address} cannot clone {donor.address}: {error}", Reason.LOAD) from error
     recipient.observer.step(f"Wait for {recipient.address} to restart")
-    if recipient.dry_run:
-        recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
-        return
+    recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
     if not is_supervised:
         recipient.observer.note(f"{recipient.address} has no supervisor such as systemd, so it shuts down. Start it.")
-    _await_restart(donor, recipient, _RESTART_WAIT if is_supervised else _UNSUPERVISED_WAIT)
+    seconds = _RESTART_WAIT if is_supervised else _UNSUPERVISED_WAIT
+    recipient.after_changes(lambda: _await_restart(donor, recipient, seconds))
 
 
 def _copy(donor: DbaSession, recipient: DbaSession) -> bool:
@@ -104,18 +106,25 @@ def _copy(donor: DbaSession, recipient: DbaSession) -> bool:
         f"CLONE INSTANCE FROM {quote(login.user)}@{quote(address.host)}:{address.port} "
         f"IDENTIFIED BY {quote(password)}{tls}"
     )
-    if recipient.dry_run:
+
+    def show() -> bool:
         recipient.run(statement)
         return True
+
+    return recipient.perform(lambda: _run_clone(recipient, statement), show)
+
+
+def _run_clone(recipient: DbaSession, statement: str) -> bool:
     # On a connection of its own, which the next run can end if this process is killed.
-    with contextlib.closing(DbaSession(recipient.login, recipient.address)) as cloner, ThreadPoolExecutor(1) as thread:
+    cloner = DbaSession(recipient.login, recipient.address, job=Job.FILL)
+    with contextlib.closing(cloner), ThreadPoolExecutor(1) as thread:
         cloner.run(f"DO GET_LOCK('{LOAD_LOCK}', 0)")
         copy = thread.submit(cloner.run, statement, timeout=_CLONE_TIMEOUT)
         try:
             while not copy.done():
                 recipient.tick(_POLL_INTERVAL)
                 sizes = "SELECT SUM(DATA), SUM(ESTIMATE) FROM performance_schema.clone_progress"
-                done, total = (int(size or 0) for size in recipient.connection.query(sizes)[0])
+                done, total = (int(size or 0) for size in recipient.query(sizes)[0])
                 if total:
                     recipient.observer.progress("Cloning", min(done, total), total)
         except ServerError:

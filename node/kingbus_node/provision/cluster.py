@@ -8,18 +8,19 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.archive.positions import Anchor, has_position
-from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
+from kingbus_node.cluster.filtered_replicas import Filtered, find_filtered
+from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba.channel import channel_users
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings
-from kingbus_node.provision.follow import has_reached, position_goal
-from kingbus_node.serve.filtered_replicas import Filtered, find_filtered
-from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.provision.follow import position_goal
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState, accepted_purged
 from kingbus_node.util.addresses import Address
@@ -57,10 +58,14 @@ class ClusterView:
     def by_position(self) -> bool:
         return self.state.metadata.by_position
 
-    def source_fact(self, name: str) -> str:
-        """Return the source's ``server_id`` or ``server_uuid``."""
+    def name_for(self, replica: Dialect) -> str:
+        """Return the `ServerIdentity.name` under which a replica knows the cluster."""
+        return self.state.metadata.cluster_uuid if replica.has_server_uuid else str(self.server_id)
+
+    @property
+    def source_identity(self) -> ServerIdentity:
         source = self.state.metadata.source
-        return source.server_uuid if name == "server_uuid" else str(source.server_id or "")
+        return ServerIdentity(source.server_id, source.server_uuid.lower())
 
     def refresh(self) -> None:
         self.state = self.read_state()
@@ -68,14 +73,14 @@ class ClusterView:
     def find_filtered(self, session: DbaSession) -> Filtered | None:
         """Return why a server is a filtered replica, or None. Raises ServerError."""
         self.refresh()
-        own = str(self.server_id) if session.is_mariadb else self.state.metadata.cluster_uuid
-        return find_filtered(self.state.metadata, session.identity(), channel_users(session, own), self.filtered_users)
+        users = channel_users(session, self.name_for(session.dialect))
+        return find_filtered(self.state.metadata, read_identity(session).key, users, self.filtered_users)
 
     def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
         """Return those of a server's GTIDs that the log lacks, after giving them time to arrive."""
         deadline = time.monotonic() + _ARRIVAL_WAIT
         self.refresh()
-        while (beyond := gtids_beyond(self.state, gtids)) and time.monotonic() < deadline:
+        while (beyond := compare(gtids, self.state).errant()) and time.monotonic() < deadline:
             wait(_POLL_INTERVAL)
             self.refresh()
         return beyond
@@ -83,8 +88,9 @@ class ClusterView:
     def errant_gtids(self, session: DbaSession, position: ExecutedSet) -> ExecutedSet:
         """Return the transactions of a server at `position` that the log lacks. Raises ServerError."""
         # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
-        written = session.binlog_state()
-        return self.lacks(position, session.tick) or (self.lacks(written, session.tick) if written else written)
+        written = read_gtids(session).executed if session.dialect.has_separate_position else None
+        errant = self.lacks(position, session.tick)
+        return self.lacks(written, session.tick) if written and not errant else errant
 
     def has_anchor(self, anchor: Anchor, wait: Callable[[float], None]) -> bool:
         """Return whether the nodes serve an anchor's position, and in its history, after giving it time to arrive."""
@@ -118,13 +124,14 @@ class ClusterView:
         if self.state.metadata.may_lack_anonymous(position) if at is None else self.read_created(at) is None:
             return False
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
-        if isinstance(self.executed, GtidSet):
-            gone.append(unlogged_gtids(self.state) - self.executed)
+        if self.state.unlogged:
+            gone.append(self.state.unlogged.beyond(self.executed))
         return all(has_reached(position, self.required(gtids, position)) for gtids in gone if gtids)
 
     def required(self, gtids: ExecutedSet, position: ExecutedSet) -> ExecutedSet:
         """Return `gtids` without the MariaDB domains that neither the source nor a server at `position` names."""
         forgotten = self.state.metadata.forgotten_domains
-        if isinstance(gtids, MariadbState) and isinstance(position, MariadbState) and forgotten:
-            return MariadbState(g for g in gtids if str(g.domain) not in forgotten or position.newest(g.domain))
-        return gtids
+        if not forgotten or not isinstance(gtids, MariadbState):
+            return gtids
+        known = MariadbState.expect(position).position()
+        return MariadbState(gtid for gtid in gtids if str(gtid.domain) not in forgotten or gtid.domain in known)

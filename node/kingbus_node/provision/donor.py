@@ -10,15 +10,16 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.attach import replicates_from
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.dump import Dump
-from kingbus_node.provision.dump_source import inspect_dump_source, read_gtids
+from kingbus_node.provision.dump_source import check_copyable, read_data_position
 from kingbus_node.provision.fill import SqlDump
 from kingbus_node.provision.journal import unfinished_command
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
-from kingbus_node.source.history import binlog_end
 
 _CHUNK: Final = 1 << 20
 
@@ -30,23 +31,22 @@ def check_donor(
     part of the cluster's history.
     """
     name, earlier = donor.address, cluster.state
-    if donor.flavor is not cluster.flavor:
-        raise OperationError(f"{name} runs {donor.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
-    check_series(recipient, f"a copy of {name}", donor.version, Reason.SETTINGS)
-    server = inspect_dump_source(donor.connection, by_position=earlier.metadata.by_position)
-    identity = "server_id" if donor.is_mariadb else "server_uuid"
-    if server.identity == recipient.value(f"SELECT @@{identity}"):
+    if donor.dialect.flavor is not cluster.flavor:
+        raise OperationError(f"{name} runs {donor.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+    check_series(recipient, f"a copy of {name}", donor.dialect.version, Reason.SETTINGS)
+    check_copyable(donor, name, by_position=earlier.metadata.by_position)
+    identity = read_identity(donor)
+    if identity.name == read_identity(recipient).name:
         raise OperationError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
     if command := unfinished_command(donor):
         raise OperationError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
     if filtered := cluster.find_filtered(donor):
         raise OperationError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
-    gtids = read_gtids(donor.connection, donor.flavor)
+    gtids = read_data_position(donor)
     if earlier.metadata.by_position:
-        refuse_unless_source(name, server, earlier)
-        return gtids, _await_anchor(
-            donor, cluster, read_anchor(donor.login, name, binlog_end(donor.connection), earlier)
-        )
+        refuse_unless_source(name, identity, earlier)
+        anchor = read_anchor(donor.login, name, read_binlog_end(donor), earlier)
+        return gtids, _await_anchor(donor, cluster, anchor)
     if beyond := cluster.errant_gtids(donor, gtids):
         raise OperationError(
             f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
@@ -55,7 +55,7 @@ def check_donor(
         )
     if cluster.executed and not gtids:
         raise OperationError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
-    is_source = server.identity == cluster.source_fact(identity)
+    is_source = identity.name == cluster.source_identity.name
     if not (gtids or is_source or replicates_from(donor, cluster)):
         # The source's data can be older than its first GTID, so an empty server has the same GTIDs as a copy.
         raise OperationError(
@@ -93,7 +93,7 @@ class StreamedDump:
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
         self._gtids: ExecutedSet | str = "<GTIDs of the dump>"
         now = float(donor.value("SELECT UNIX_TIMESTAMP()"))
-        self.sql = SqlDump(str(donor.address), 0, now, self._chunks, donor.version)
+        self.sql = SqlDump(str(donor.address), 0, now, self._chunks, donor.dialect.version)
 
     def gtids(self) -> ExecutedSet | str:
         """Return the GTIDs of the dump once it has ended; before that, as in a dry run, a placeholder."""

@@ -12,7 +12,6 @@ replica's position, and all ignore prepared XA transactions, DDL and tables outs
 from __future__ import annotations
 
 import contextlib
-import re
 import subprocess
 import time
 from collections.abc import Iterator
@@ -21,39 +20,28 @@ from typing import Final, Self
 
 from pymysql.constants import ER
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dba.databases import has_prepared_xa
+from kingbus_node.dbserver.dba.dump_tool import FIRST_DATABASE, LAST_LINE, DumpTool
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.dbserver.dba.login import ClientProgram, Login
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job, check_privileges
 from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.provision.dump_source import (
-    DumpSource,
-    check_privileges,
-    has_prepared_xa,
-    inspect_dump_source,
-    read_gtids,
+    check_copyable,
+    read_data_position,
     read_unversioned,
     schemas_with_triggers,
     unversioned_changes,
 )
 from kingbus_node.provision.floats import corrections, read_float_tables
 from kingbus_node.provision.tool_output import ToolOutput
-from kingbus_node.source.history import binlog_end
 from kingbus_node.util.addresses import Address
 
-_OPTIONS: Final = (
-    *("--all-databases", "--single-transaction", "--routines", "--events", "--hex-blob"),
-    "--max-allowed-packet=1G",
-)
-_ONLY_TRIGGERS: Final = ("--no-create-db", "--no-create-info", "--no-data", "--skip-lock-tables")
-_ALWAYS: Final = (
-    "--default-character-set=utf8mb4",
-    "--no-tablespaces",  # those of NDB, whose query is slow and would run while commits are blocked
-)
-_NEW_SYNTAX: Final = (8, 4)  # up to this series, MySQL has removed things that the dump tool of the one before needs
 _LOCK_WAIT: Final = 5  # seconds for which writes may queue behind our request for the lock
 _START_WAIT: Final = 15.0  # seconds for which the tool may take to start, while commits are blocked
 _IDLE_LIMIT: Final = 30  # seconds after which the server releases the lock by itself, should this process be stopped
@@ -61,9 +49,6 @@ _QUERY_TIMEOUT: Final = 86_400.0  # CHECKSUM TABLE reads a whole table
 _YEAR: Final = 31_536_000  # seconds; the longest timeout that the servers allow
 _ATTEMPTS: Final = 20
 _RETRY_DELAY: Final = 0.2
-_FIRST_DATABASE: Final = b"\n-- Current Database: "
-_LAST_LINE: Final = b"\n-- Dump completed"
-_GTID_PURGED: Final = re.compile(rb"^SET @@GLOBAL.GTID_PURGED=(?:/\*!80000 '\+'\*/ )?'([^']*)';", re.MULTILINE)
 
 
 class Dump:
@@ -77,10 +62,12 @@ class Dump:
         self._login = login
         self._address = address
         with contextlib.closing(login.connect(address)) as connection:
-            self.server = inspect_dump_source(connection, by_position=by_position)
-            check_privileges(connection)
-        self._program = _find_program(self.server)
-        self._name = Path(self._program.path).name
+            self._dialect = connection.dialect
+            job = Job.dumping(by_position=by_position)
+            check_privileges(read_grants(connection), self._dialect, job, login.user, address)
+            check_copyable(connection, address, by_position=by_position)
+        self._tool = DumpTool(self._dialect, by_position=by_position)
+        self._name = Path(self._tool.program.path).name
 
     def __enter__(self) -> Self:
         with contextlib.closing(self._connect()) as connection:
@@ -108,45 +95,38 @@ class Dump:
                 return
             changes = unversioned_changes(self._unversioned, read_unversioned(connection))
         if changes:
+            advice = "" if self._by_position else ", or use a replica whose replication is stopped"
             raise OperationError(
                 f"the dump of {self._address} may not match its {'position' if self._by_position else 'GTIDs'}, "
-                f"because meanwhile {changes[0]}. Try again"
-                + ", or use a replica whose replication is stopped"
-                * (not self._by_position)
+                f"because meanwhile {changes[0]}. Try again{advice}"
             )
 
     def _read_position(self, connection: ServerConnection) -> FilePosition | None:
-        return binlog_end(connection) if self._by_position else None
+        return read_binlog_end(connection) if self._by_position else None
 
     def _has_moved(self, connection: ServerConnection) -> bool:
         """Return whether the server has committed anything since the snapshot."""
-        gtids = read_gtids(connection, self.server.flavor)
-        return gtids != self.gtids or self._read_position(connection) != self.position
+        return read_data_position(connection) != self.gtids or self._read_position(connection) != self.position
 
     def _whole(self, output: ToolOutput, size: int) -> Iterator[bytes]:
         tail = b""
         for chunk in output.chunks(size):
             tail = (tail + chunk[-100:])[-100:]
             yield chunk
-        if _LAST_LINE not in tail:
+        if LAST_LINE not in tail:
             raise OperationError(f"{self._name} exited with 0, but its output is cut off")
 
     def _ending(self, size: int) -> Iterator[bytes]:
         """Yield the corrections of FLOAT values, the triggers, and the lines that a reader expects at the end."""
-        is_mysql = self.server.flavor is Flavor.MYSQL
-        if is_mysql:
-            yield b"SET sql_log_bin = 0;\n"  # as the tool does for the rows
-        yield from corrections(self._snapshot, self._floats, can_cast=self.server.series >= (8,))
+        yield self._tool.appendix_start()
+        yield from corrections(self._snapshot, self._floats, can_cast=self._dialect.can_cast_to_float)
         if schemas := schemas_with_triggers(self._snapshot):
-            mysql = ["--set-gtid-purged=OFF", *self._statistics_options()] * is_mysql
-            with self._run([*_ONLY_TRIGGERS, *mysql, "--databases", "--", *schemas]) as output:
+            with self._run(self._tool.trigger_options(schemas)) as output:
                 yield from self._whole(output, size)
-        if not is_mysql:
-            yield f"-- SET GLOBAL gtid_slave_pos='{self.gtids}';\n".encode()
-        yield _LAST_LINE + b"\n"
+        yield self._tool.appendix_end(self.gtids)
 
     def _run(self, options: list[str]) -> ToolOutput:
-        process = self._login.start(self._program, self._address, [*_ALWAYS, *options], stdout=subprocess.PIPE)
+        process = self._login.start(self._tool.program, self._address, options, stdout=subprocess.PIPE)
         return ToolOutput(self._name, process)
 
     def _connect(self) -> ServerConnection:
@@ -157,7 +137,7 @@ class Dump:
     def _start(self, connection: ServerConnection) -> str:
         """Start the tool while commits are blocked. Return '', or a problem that may pass."""
         _block_commits(connection)
-        self.gtids: ExecutedSet = read_gtids(connection, self.server.flavor)
+        self.gtids: ExecutedSet = read_data_position(connection)
         self.position = self._read_position(connection)
         if has_prepared_xa(connection):
             connection.query("UNLOCK TABLES")
@@ -166,69 +146,27 @@ class Dump:
                 "it or roll it back (see XA RECOVER), and try again"
             )
         with contextlib.ExitStack() as stack:
-            triggers = "--skip-triggers" if self._floats else "--triggers"
-            self._output = stack.enter_context(self._run([*self._options(connection), triggers]))
+            options = self._tool.options(connection, self.gtids, triggers=not self._floats)
+            self._output = stack.enter_context(self._run(options))
             if self._floats:
                 self._snapshot = stack.enter_context(contextlib.closing(self._connect()))
-                _begin_snapshot(self._snapshot, self.server.flavor)
-            head = self._output.peek(_FIRST_DATABASE, _START_WAIT)
+                _begin_snapshot(self._snapshot)
+            head = self._output.peek(FIRST_DATABASE, _START_WAIT)
             # The lock does not stop XA PREPARE on every release, and MariaDB updates its position after the commit.
             moved = self._has_moved(connection)
             connection.query("UNLOCK TABLES")
             if moved:
                 return "kept committing in spite of FLUSH TABLES WITH READ LOCK. Stop its replication, and try again"
-            self._check_head(head)
+            self._tool.check_head(head, self.gtids)
             self._running = stack.pop_all()
         return ""
 
-    def _options(self, connection: ServerConnection) -> list[str]:
-        server, tool = self.server, self._program.version
-        has_binlog = connection.query("SELECT @@log_bin")[0][0] == "1"
-        if server.flavor is Flavor.MYSQL:
-            # Without --source-data, some releases log their FLUSH TABLES: an errant transaction on a replica.
-            same_syntax = (tool < _NEW_SYNTAX) == (server.series < _NEW_SYNTAX)
-            if self._by_position:  # the position becomes a comment, for a person who loads the dump
-                comment = ["--source-data=2" if tool >= (8, 0, 26) else "--master-data=2"] * same_syntax
-                return [*_OPTIONS, "--set-gtid-purged=OFF", *comment, *self._statistics_options()]
-            unlogged = ["--source-data=2"] * (has_binlog and same_syntax and tool >= (8, 0, 32))
-            return [*_OPTIONS, "--set-gtid-purged=ON", *unlogged, *self._statistics_options()]
-        # The position becomes a comment, for a person who loads the dump. The tool knows only that of the binlog.
-        logged = has_binlog and connection.query("SELECT @@GLOBAL.gtid_binlog_pos")[0][0] == str(self.gtids)
-        history = min(server.series, tool) >= (10, 11)  # of system-versioned tables
-        # Under the dump's LOCK TABLES, a table whose default is a sequence's next value cannot be loaded.
-        return [*_OPTIONS, "--skip-add-locks", *["--master-data=2", "--gtid"] * logged, *["--dump-history"] * history]
 
-    def _statistics_options(self) -> list[str]:
-        return ["--column-statistics=0"] * (self.server.series < (8,) <= self._program.version)
-
-    def _check_head(self, head: bytes) -> None:
-        """Check the GTIDs that the dump will set on a MySQL server."""
-        if self.server.flavor is Flavor.MYSQL and not self._by_position:
-            found = _GTID_PURGED.search(head.partition(_FIRST_DATABASE)[0])
-            if GtidSet.parse(found[1].decode(errors="replace") if found else "") != self.gtids:
-                raise OperationError(
-                    f"{self._program.path} does not begin the dump with the GTIDs of its snapshot. Put the mysqldump "
-                    "of MySQL 8.0 or later first in PATH"
-                )
-
-
-def _find_program(server: DumpSource) -> ClientProgram:
-    is_mariadb = server.flavor is Flavor.MARIADB
-    program = ClientProgram.find(*["mariadb-dump"] * is_mariadb, "mysqldump")
-    if program.flavor is not server.flavor or program.version < min(server.series, _NEW_SYNTAX):
-        raise OperationError(
-            f"{program.path} is from {program.flavor} {'.'.join(map(str, program.version))}, and cannot dump a server "
-            f"of version {server.version}. Put that server's client programs first in PATH"
-        )
-    return program
-
-
-def _begin_snapshot(connection: ServerConnection, flavor: Flavor) -> None:
+def _begin_snapshot(connection: ServerConnection) -> None:
     """Start a transaction that lasts as long as a dump may, and whose queries the server's settings do not limit."""
-    time_limit = "max_statement_time" if flavor is Flavor.MARIADB else "max_execution_time"
     connection.query(
         f"SET SESSION sql_mode = '', time_zone = '+00:00', sql_select_limit = {2**64 - 1}, sql_big_selects = 1, "
-        f"{time_limit} = 0, wait_timeout = {_YEAR}, net_write_timeout = {_YEAR}"
+        f"{connection.dialect.time_limit_variable} = 0, wait_timeout = {_YEAR}, net_write_timeout = {_YEAR}"
     )
     connection.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
     connection.query("START TRANSACTION WITH CONSISTENT SNAPSHOT")

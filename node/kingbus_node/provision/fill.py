@@ -10,12 +10,14 @@ from enum import StrEnum, auto
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.dbserver.dba.databases import drop_databases
 from kingbus_node.dbserver.dba.login import ClientProgram
+from kingbus_node.dbserver.dba.position import reset_gtids
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings, set_statements
 from kingbus_node.provision import journal
 from kingbus_node.provision.accounts import account_warnings
-from kingbus_node.provision.journal import Journal
+from kingbus_node.provision.journal import CommandRecord
 from kingbus_node.provision.load import SET_BY_DUMPS, load_dump
 
 _LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
@@ -28,7 +30,7 @@ class Phase(StrEnum):
 
 
 @dataclass(slots=True)
-class FillJournal(Journal):
+class FillJournal(CommandRecord):
     """The record of a command that fills a server. The field names are stored."""
 
     phase: Phase
@@ -92,15 +94,15 @@ def replace_data(
         session.observer.progress("Loading", sent, dump.size)
         session.keep_alive()
 
-    session.reset_gtids()
-    session.drop_databases()
-    if session.dry_run:
-        session.observer.note(f"Here the dump is piped into {client.path}, after SET sql_log_bin = 0.")
-    else:
-        load_dump(session, client, dump.chunks(), dump.taken, tick)
+    reset_gtids(session)
+    drop_databases(session)
+    session.perform(
+        lambda: load_dump(session, client, dump.chunks(), dump.taken, tick),
+        lambda: session.observer.note(f"Here the dump is piped into {client.path}, after SET sql_log_bin = 0."),
+    )
     # A dump that was taken with --master-data sets up the default channel.
-    session.run(f"RESET {session.replica_keyword} ALL")
-    session.reset_gtids(gtids())  # only now: until here, the server must not look like a whole copy
+    session.run(session.dialect.delete_channel())
+    reset_gtids(session, gtids())  # only now: until here, the server must not look like a whole copy
     record.phase = Phase.LOADED
     session.run(record.statement())
     for warning in account_warnings(session, dump.version):

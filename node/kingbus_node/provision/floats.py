@@ -11,9 +11,12 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.queries import Queries
 
-SYSTEM_SCHEMAS: Final = "'information_schema', 'performance_schema', 'sys', 'mysql', 'ndbinfo'"
+SKIPPED_SCHEMAS: Final = f"{SYSTEM_SCHEMAS_SQL}, 'ndbinfo'"
+"""The databases without a user's objects, as a list for SQL."""
 _IS_ROUNDED: Final = "DATA_TYPE = 'float' AND NUMERIC_SCALE IS NULL AND COALESCE(GENERATION_EXPRESSION, '') = ''"
 _ENGINES: Final = ("InnoDB", "ROCKSDB", "MyISAM", "Aria", "MEMORY")
 _NUMBERS: Final = ("decimal", "double", "float", "bit", "year", "enum", "set")
@@ -39,22 +42,22 @@ class FloatTable:
     self_updating: Sequence[str]  # columns with ON UPDATE CURRENT_TIMESTAMP
 
 
-def read_float_tables(connection: ServerConnection) -> list[FloatTable]:
+def read_float_tables(server: Queries) -> list[FloatTable]:
     """Return the tables whose values a dump tool rounds. Raises ServerError."""
-    names = connection.query(
+    names = server.query(
         "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS "
-        f"WHERE {_IS_ROUNDED} AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS})"
+        f"WHERE {_IS_ROUNDED} AND TABLE_SCHEMA NOT IN ({SKIPPED_SCHEMAS})"
     )
-    found = (_read_table(connection, str(schema), str(name)) for schema, name in sorted(set(names), key=str))
+    found = (_read_table(server, str(schema), str(name)) for schema, name in sorted(set(names), key=str))
     return [table for table in found if table is not None]
 
 
-def _read_table(connection: ServerConnection, schema: str, name: str) -> FloatTable | None:
+def _read_table(server: Queries, schema: str, name: str) -> FloatTable | None:
     table = f"TABLE_SCHEMA = _utf8mb4 X'{schema.encode().hex()}' AND TABLE_NAME = _utf8mb4 X'{name.encode().hex()}'"
-    kinds = connection.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {table}")
+    kinds = server.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {table}")
     if not kinds or kinds[0][0] == "VIEW":
         return None
-    columns = connection.table(
+    columns = server.table(
         "SELECT COLUMN_NAME name, DATA_TYPE type, CHARACTER_SET_NAME charset, COLUMN_KEY role, EXTRA extra, "
         f"COALESCE(GENERATION_EXPRESSION, '') expression, {_IS_ROUNDED} rounded FROM information_schema.COLUMNS "
         f"WHERE {table} ORDER BY ORDINAL_POSITION"

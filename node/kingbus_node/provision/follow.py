@@ -7,10 +7,11 @@ from abc import ABC, abstractmethod
 from typing import Final
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH
-from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition, Position
+from kingbus_node.dbserver.comparison.compare import has_reached as has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.channels import ChannelStatus
 from kingbus_node.store.state import LogState
@@ -35,18 +36,6 @@ def position_goal(state: LogState) -> FilePosition:
     # A replica may never count the ROTATE or STOP that closes a file. Any transaction is longer than those.
     closing = _ROTATE_SIZE + len(file.source_name) + 1 if file.closed else 0
     return FilePosition(file.name, file.end_pos - closing)
-
-
-def has_reached(position: Position, goal: Position) -> bool:
-    """Return whether a server at `position` has all that the log has at `goal`."""
-    if isinstance(position, FilePosition) or isinstance(goal, FilePosition):
-        return isinstance(position, FilePosition) and isinstance(goal, FilePosition) and position.reaches(goal)
-    if isinstance(position, GtidSet) or isinstance(goal, GtidSet):
-        return isinstance(position, GtidSet) and isinstance(goal, GtidSet) and position >= goal
-    return all(
-        (own := position.newest(domain)) is not None and (own == last or not goal.has(own))
-        for domain, last in goal.position().items()
-    )
 
 
 class Follower(ABC):
@@ -89,7 +78,7 @@ class Follower(ABC):
         status = self._channel.status()  # before the GTIDs: it may stop at `goal`
         if isinstance(goal, FilePosition):
             return status, FilePosition("", 0) if status is None else FilePosition(*status.applied)
-        return status, self._session.position()
+        return status, read_position(self._session)
 
     @abstractmethod
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
@@ -107,8 +96,8 @@ class Follower(ABC):
 
     def _failure(self, status: ChannelStatus | None, position: Position) -> OperationError:
         code, error = (0, "") if status is None else max(status.applier_error, status.receiver_error, key=_is_error)
-        if status is not None and code == status.applier_error[0] and not self._session.is_mariadb:
-            error = self._worker_error() or error
+        if status is not None and code == status.applier_error[0]:
+            error = self._channel.worker_error() or error
         parts = (
             f"replication on {self._session.address} stopped at {str(position) or 'the start'}: "
             + (f"{error.rstrip('. ')} (error {code})" if code else "another client stopped it"),
@@ -116,13 +105,6 @@ class Follower(ABC):
             self._advice(code),
         )
         return OperationError(". ".join(filter(None, parts)), Reason.REPLICATION)
-
-    def _worker_error(self) -> str:
-        """Return the error of one of MySQL's parallel workers: SHOW REPLICA STATUS only refers to it."""
-        return self._session.value(
-            "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker "
-            "WHERE LAST_ERROR_NUMBER > 0 ORDER BY LAST_ERROR_TIMESTAMP"
-        )
 
 
 def _is_error(error: tuple[int, str]) -> bool:

@@ -1,7 +1,7 @@
 """The record of a command's unfinished work. It is kept on the server itself, outside its binlog, so that the command
 can continue from any machine, and no other command builds on half of its work.
 
-The table is InnoDB, so `Journal.statement` can be part of the transaction whose commit it records.
+The table is InnoDB, so `CommandRecord.statement` can be part of the transaction whose commit it records.
 """
 
 from __future__ import annotations
@@ -11,10 +11,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, Self
 
+from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
-from kingbus_node.dbserver.managed.status import JOURNAL_SCHEMA
+from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA
 from kingbus_node.util.typed_json import encode
 
 _TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
@@ -38,7 +40,7 @@ class Command(StrEnum):
 
 
 @dataclass(slots=True, kw_only=True)
-class Journal:
+class CommandRecord:
     """The base of each command's record, whose fields are stored as JSON: an enum is read back as its value. Record
     each change before it is made.
     """
@@ -65,6 +67,9 @@ class Journal:
         return f"REPLACE INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})"
 
 
+Journal = CommandRecord  # deprecated
+
+
 def unfinished_command(session: DbaSession) -> Command | None:
     """Return the command that has begun to change the server, and not finished. Raises ServerError, OperationError."""
     values = _read(session)
@@ -80,15 +85,12 @@ def mark_restart(command: Command) -> tuple[str, ...]:
 
 def restart_mark(session: DbaSession) -> Command | None:
     """Return the command that `mark_restart` has recorded, until `UNMARK_RESTART`. Raises ServerError."""
-    if session.is_mariadb or session.version < (8,):
-        return None
-    query = f"SELECT VARIABLE_VALUE FROM performance_schema.persisted_variables WHERE VARIABLE_NAME = '{_MARK}'"
-    mark = session.value(query)
+    mark = read_persisted(session).get(_MARK)
     return next((command for command in Command if mark == f"kingbus {command}"), None)
 
 
 def _read(session: DbaSession) -> dict[str, Any] | None:
-    text = session.has_table(_TABLE) and session.value(f"SELECT json FROM {_TABLE}")
+    text = has_table(session, _TABLE) and session.value(f"SELECT json FROM {_TABLE}")
     if not text:
         return None
     try:

@@ -15,7 +15,7 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import ClientProgram
 from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.dbserver.managed.status import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK
 
 SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", "slow_query_log")
 """Global variables that a dump changes, and changes back only at its end."""
@@ -36,12 +36,14 @@ _ERROR_BYTES: Final = 1000
 
 def find_client(session: DbaSession) -> ClientProgram:
     """Return the client program for this server. Raises OperationError."""
-    return ClientProgram.find(*(("mariadb", "mysql") if session.is_mariadb else ("mysql",)))
+    return ClientProgram.find(*session.dialect.client_programs)
 
 
 def end_earlier_load(session: DbaSession, tick: Callable[[], None]) -> None:
-    """End a load that a killed command has left running, and wait until its last statement is undone."""
-    while holder := session.value(f"SELECT IS_USED_LOCK('{LOAD_LOCK}')"):
+    """End a load that a killed command has left running, and wait until its last statement is undone. A dry run
+    leaves it alone.
+    """
+    while holder := session.after_changes(lambda: session.value(f"SELECT IS_USED_LOCK('{LOAD_LOCK}')")):
         with contextlib.suppress(QueryError):  # it has just ended
             session.run(f"KILL {int(holder)}")
         session.run(f"DO GET_LOCK('{LOAD_LOCK}', 1), RELEASE_LOCK('{LOAD_LOCK}')")
@@ -64,8 +66,9 @@ def load_dump(
     # A client that connects only after its command was killed must not run what is left in its pipe.
     is_wanted = f"GET_LOCK('{LOAD_LOCK}', 0) AND IS_USED_LOCK('{PROVISION_LOCK}') = {session.id}"
     preamble = (
-        f"SET sql_mode = IF({is_wanted}, '', 'superseded'), sql_log_bin = 0, autocommit = 1, {session.no_time_limit}, "
-        f"lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = 86400, timestamp = {int(taken or 0) or 'DEFAULT'}; "
+        f"SET sql_mode = IF({is_wanted}, '', 'superseded'), sql_log_bin = 0, autocommit = 1, "
+        f"{session.dialect.time_limit_variable} = 0, lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = 86400, "
+        f"timestamp = {int(taken or 0) or 'DEFAULT'}; "
     )
     with tempfile.TemporaryFile() as errors:
         process = session.login.start(

@@ -14,7 +14,7 @@ _SEMI_SYNC: Final = {"rpl_semi_sync_source": "semisync_source.so", "rpl_semi_syn
 
 def loaded_plugins(session: DbaSession) -> set[str]:
     query = "SELECT PLUGIN_NAME FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'"
-    return {str(name) for (name,) in session.connection.query(query)}
+    return {str(name) for (name,) in session.query(query)}
 
 
 def install_plugin(session: DbaSession, name: str, library: str) -> None:
@@ -28,16 +28,16 @@ def semi_sync_plugin(session: DbaSession) -> str | None:
     return next(iter(loaded_plugins(session).intersection(_SEMI_SYNC)), None)
 
 
-def settle_semi_sync(session: DbaSession, loaded: str | None, *, is_needed: bool) -> None:
+def settle_semi_sync(session: DbaSession, loaded: str | None, copy: DbaSession, *, is_needed: bool) -> None:
     """Make a copied mysql.plugin name the semi-sync plugin that the server has `loaded`. If it has none, load the one
-    that is named there, or that `is_needed`.
+    that is named there, or that `is_needed`. `copy`: the server on which to read the copied table.
     """
-    if session.is_mariadb or session.version < (8, 0, 26):
+    if not session.dialect.has_two_semi_sync_plugins:
         return
     names = ", ".join(map(quote, _SEMI_SYNC))
     forget = f"DELETE FROM mysql.plugin WHERE name IN ({names})"
     if loaded is not None:
         session.run(forget, f"INSERT INTO mysql.plugin VALUES ({quote(loaded)}, {quote(_SEMI_SYNC[loaded])})")
-    elif is_needed or session.value(f"SELECT 1 FROM mysql.plugin WHERE name IN ({names})"):
+    elif is_needed or copy.value(f"SELECT 1 FROM mysql.plugin WHERE name IN ({names})"):
         session.run(forget)
         install_plugin(session, *next(iter(_SEMI_SYNC.items())))

@@ -8,9 +8,12 @@ from dataclasses import replace
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, remove_channels
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.session import FLUSH_PRIVILEGES, DbaSession
+from kingbus_node.dbserver.dba.grant_tables import FLUSH_PRIVILEGES, activate_accounts
+from kingbus_node.dbserver.dba.position import anonymous_binlog, read_position
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import (
     change,
     exact_settings,
@@ -35,7 +38,6 @@ from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.donor import StreamedDump
 from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
-from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import end_earlier_load, find_client
 from kingbus_node.provision.plugins import semi_sync_plugin, settle_semi_sync
@@ -88,12 +90,11 @@ class NewReplica:
         self._fill(Command.REBUILD, before_changes)
         with self._final_accounts():
             make_read_only(session)
-        return None if session.dry_run else session.position()
+        return session.after_changes(lambda: read_position(session))
 
     def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
         session = self._session
-        if not session.dry_run:
-            end_earlier_load(session, session.tick)
+        end_earlier_load(session, session.tick)
         with contextlib.ExitStack() as stack:
             plan = plan_replica(session, self._cluster, self._origin, command, stack)
             before_changes()
@@ -117,7 +118,7 @@ class NewReplica:
             channel.stop()
             at, problem = resume_position(session, channel, plan.record), "has not stopped at one position"
         else:
-            is_written = not session.dry_run and session.anonymous_binlog()
+            is_written = session.after_changes(lambda: anonymous_binlog(session))
             at, problem = None if is_written else _copy_position(plan), "was written to by a client"
         if at is None:
             raise OperationError(
@@ -127,7 +128,7 @@ class NewReplica:
 
     @contextlib.contextmanager
     def _final_accounts(self) -> Iterator[None]:
-        """After the block, give up the privileges that `DbaSession.activate_accounts` has kept."""
+        """After the block, give up the privileges that `activate_accounts` has kept."""
         try:
             yield
         except BaseException:
@@ -166,7 +167,7 @@ class NewReplica:
                 raise
             donor.reconnect(donor.login)  # it may have been idle for too long
             return replace(plan, dump=StreamedDump(donor, self._cluster), why_not_clone=str(error))
-        if not session.dry_run and not has_reached(session.position(), plan.position):
+        if not session.after_changes(lambda: has_reached(read_position(session), plan.position), assumed=True):
             raise OperationError(
                 f"{session.address} has restarted without the data of {donor.address}. See its error log, and check "
                 "that the address means the same server on its host",
@@ -202,17 +203,19 @@ class NewReplica:
             raise
         self._change_back(record)
         if dump is not None:
-            inspected = plan.donor if session.dry_run and plan.donor else session
-            for warning in inexact_column_warnings(inspected.connection):
+            for warning in inexact_column_warnings(self._server_with_copy(plan)):
                 self._observer.note(warning)
+
+    def _server_with_copy(self, plan: ReplicaPlan) -> DbaSession:
+        """Return the server on which to look at the copied data. A dry run has made no copy, and goes by the donor."""
+        return self._session.after_changes(lambda: self._session, assumed=plan.donor or self._session)
 
     def _forget_filtered(self) -> None:
         """Tell the cluster if a filtered replica has got a full copy. Call it before the server replicates again."""
         filtered = self._cluster.find_filtered(self._session)
         if filtered is not None and filtered.is_recorded:
             self._observer.step(f"Tell the cluster that {self._session.address} is no longer a filtered replica")
-            if not self._session.dry_run:
-                self._cluster.forget_filtered(filtered.replica)
+            self._session.after_changes(lambda: self._cluster.forget_filtered(filtered.replica))
 
     def _change_back(self, record: FillJournal) -> None:
         originals, record.settings = record.settings, {}
@@ -223,18 +226,23 @@ class NewReplica:
         session = self._session
         self._observer.step("Activate the copied accounts, and disable the scheduled events as on any replica")
         remove_channels(session)
-        session.activate_accounts()
-        # A dry run has no copy to look at, so it goes by the donor.
-        copied = semi_sync_plugin(plan.donor) if session.dry_run and plan.donor else None
-        loaded = copied if copied and plan.clones else semi_sync_plugin(session)
-        settle_semi_sync(session, loaded, is_needed=self._cluster.has_failover or copied is not None)
-        # A promotion enables the events that have this status.
-        status = f"DISABLE ON {'REPLICA' if not session.is_mariadb and session.version >= (8, 2) else 'SLAVE'}"
-        if session.dry_run:
-            self._observer.note(f"For each event that is enabled in the copy: ALTER DEFINER = … EVENT … {status}.")
-            return
-        for event in list_events(session.executor, "STATUS = 'ENABLED'"):
-            set_status(session.executor, event, status)
+        activate_accounts(session)
+        copy = self._server_with_copy(plan)
+        cloned = semi_sync_plugin(copy) if plan.clones else None  # the restart loads the donor's plugins
+        settle_semi_sync(session, cloned or semi_sync_plugin(session), copy, is_needed=self._cluster.has_failover)
+        _disable_events(session)
+
+
+def _disable_events(session: DbaSession) -> None:
+    """Give the enabled events the status of replicated ones, which a promotion enables."""
+    status = session.dialect.disable_on_replica
+
+    def disable() -> None:
+        for event in list_events(session, "STATUS = 'ENABLED'"):
+            set_status(session, event, status)
+
+    description = f"For each event that is enabled in the copy: ALTER DEFINER = … EVENT … {status}."
+    session.perform(disable, lambda: session.observer.note(description))
 
 
 def _copy_position(plan: ReplicaPlan) -> FilePosition | None:

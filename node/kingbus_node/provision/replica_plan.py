@@ -10,14 +10,19 @@ from typing import Final
 
 from kingbus_node.archive.backups import Backup
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.archive.usable_backups import BackupState, ListedBackup, gtids_beyond
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, configured_filters
+from kingbus_node.dbserver.dba.databases import is_empty, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import check_fixed_settings
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.clone import clone_obstacle
@@ -48,7 +53,7 @@ class Method(StrEnum):
 class Origin:
     """The user's choice of data: the server `donor`, or else a backup, by default the newest that fits."""
 
-    login: Login  # of an administrator of the source, and so of every copy
+    login: Login  # of an account of the source, and so of every copy
     open_archive: Callable[[], ArchiveCatalog]
     donor: Address | None = None
     method: Method = Method.AUTO
@@ -76,7 +81,7 @@ def plan_replica(
     is_new = record is None and command is Command.ADD
     _check_server(session, variables, cluster, command, is_new=is_new)
     if record is not None and _can_continue(session, cluster, origin, record):
-        return ReplicaPlan(record, session.position())
+        return ReplicaPlan(record, read_position(session))
 
     server_id = choose_server_id(session, variables, cluster) if is_new else variables["server_id"]
     settings = {} if record is None else record.settings
@@ -89,7 +94,8 @@ def plan_replica(
         find_client(session)
         return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=FilePosition.match(backup.position))
     with first_login():
-        donor = stack.enter_context(contextlib.closing(DbaSession(origin.login, origin.donor, session.observer)))
+        donor = DbaSession(origin.login, origin.donor, session.observer, job=_donor_job(origin, cluster, command))
+    stack.callback(donor.close)
     position, at = check_donor(donor, session, cluster)
     record = next_record(str(origin.donor))
     obstacle = ""
@@ -100,9 +106,19 @@ def plan_replica(
     if origin.method is Method.CLONE:
         raise OperationError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
     find_client(session)
-    why_not_clone = "" if session.is_mariadb else obstacle  # nobody expects a clone of MariaDB
+    why_not_clone = "" if session.dialect.is_mariadb else obstacle  # nobody expects a clone of MariaDB
     streamed = StreamedDump(donor, cluster, by_position=at is not None)
     return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
+
+
+def _donor_job(origin: Origin, cluster: ClusterView, command: Command) -> Job:
+    """Return the work that the donor's account must be able to do, as far as it is known before the login."""
+    if origin.method is Method.DUMP or cluster.by_position:
+        job = Job.dumping(by_position=cluster.by_position)
+    else:
+        job = Job.CLONE if origin.method is Method.CLONE else Job.INSPECT
+    # A rebuild logs in again after the copy has replaced the server's accounts.
+    return job | Job.FILL if command is Command.REBUILD else job
 
 
 def _read_record(session: DbaSession, command: Command) -> FillJournal | None:
@@ -112,8 +128,8 @@ def _read_record(session: DbaSession, command: Command) -> FillJournal | None:
     record = FillJournal.read(session, command)
     if record is None and restart_mark(session):
         # A clone has deleted the journal. The GTIDs were deleted before it began, so any that exist are the copy's.
-        phase = Phase.LOADED if session.position() else Phase.LOADING
-        return FillJournal(phase, server_id=session.value("SELECT @@GLOBAL.server_id"), command=command)
+        phase = Phase.LOADED if read_position(session) else Phase.LOADING
+        return FillJournal(phase, server_id=str(read_identity(session).server_id), command=command)
     return record
 
 
@@ -122,9 +138,9 @@ def _check_server(
 ) -> None:
     """Refuse a server that must not be filled, or could not replicate. Only one that `is_new` must be empty."""
     name = session.address
-    if session.flavor is not cluster.flavor:
-        raise OperationError(f"{name} runs {session.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
-    if not session.is_mariadb and session.version < (5, 7):
+    if session.dialect.flavor is not cluster.flavor:
+        raise OperationError(f"{name} runs {session.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+    if not session.dialect.can_be_provisioned:
         raise OperationError(f"{name} is older than MySQL 5.7. Use a newer server", Reason.SETTINGS)
     refuse_source(session, variables, cluster)
     allowed = Use.FENCED if is_new else Use.FENCED | Use.REPLICA  # a candidate starts fenced
@@ -132,9 +148,9 @@ def _check_server(
         allowed |= Use.SOURCE  # a former source may not have noticed that its readers are gone
     refuse_if_in_use(session, variables, [cluster.source], allowed)
     if is_new:
-        if not session.is_empty():
+        if not is_empty(session):
             raise OperationError(
-                f"{name} has data, in {', '.join(session.databases()[:3])}. Use an empty server, or for a former "
+                f"{name} has data, in {', '.join(list_databases(session)[:3])}. Use an empty server, or for a former "
                 "source, `kingbus source rejoin`",
                 Reason.NOT_EMPTY,
             )
@@ -157,8 +173,8 @@ def _can_continue(session: DbaSession, cluster: ClusterView, origin: Origin, rec
         and (not record.position or (at is not None and cluster.by_position))
         and (not wanted or record.backup in ("", wanted))
         and not (record.phase is Phase.REPLAYING and cluster.find_filtered(session))
-        and cluster.can_continue(session.position(), at)
-        and not cluster.errant_gtids(session, session.position())
+        and cluster.can_continue(read_position(session), at)
+        and not cluster.errant_gtids(session, read_position(session))
     )
 
 
@@ -170,9 +186,10 @@ def _choose_backup(session: DbaSession, cluster: ClusterView, origin: Origin) ->
         if item.state not in _FROM_THIS_LOG:
             raise unusable(item)
         problem, anchor = "", backup.anchor
-        if backup.archive not in archives or backup.history != state.metadata.reset_file:
+        is_same_history = backup.archive in archives and backup.history == state.metadata.reset_file
+        if not is_same_history or backup.at_most.flavor is not cluster.flavor:
             problem = "is from another cluster, or from before this one's log was reset"
-        elif beyond := gtids_beyond(state, backup.at_most):
+        elif beyond := compare(backup.at_most, state).errant():
             problem = f"has {beyond}, which the cluster lacks"
         elif (anchor is not None) != cluster.by_position:
             problem = f"is from before the source turned GTIDs {'off' if anchor is None else 'on'}"

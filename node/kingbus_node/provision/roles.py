@@ -9,7 +9,8 @@ from enum import Flag, auto
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.init_connect import is_fenced
+from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.sessions import read_binlog_readers
 from kingbus_node.util.addresses import Address
 
 
@@ -35,27 +36,25 @@ def refuse_if_in_use(
 
 
 def _uses(session: DbaSession, variables: Mapping[str, str], managed: Iterable[Address]) -> Iterator[tuple[Use, str]]:
-    sessions = session.connection.table("SHOW PROCESSLIST")
-    if readers := [f"{row['User']}@{row['Host']}" for row in sessions if str(row["Command"]).startswith("Binlog Dump")]:
-        yield Use.SOURCE, f"is a live source: {readers[0]} is reading its binlog. Use a new server"
-    channel = ReplicaChannel(session)
-    for other in channel.others():
-        source = other.address
-        name = f" '{other.name}'" if other.name and session.is_mariadb else ""
+    dialect = session.dialect
+    if readers := read_binlog_readers(session):
+        reader = f"{readers[0].user}@{readers[0].host}"
+        yield Use.SOURCE, f"is a live source: {reader} is reading its binlog. Use a new server"
+    for other in ReplicaChannel(session).others():
         if other.receiving or other.applying:
-            yield Use.REPLICA, f"is a live replica of {source}. Use a new server"
+            yield Use.REPLICA, f"is a live replica of {other.address}. Use a new server"
         else:
-            advice = f"Use a new server, or if this one is only a copy of a replica, run RESET {channel.replica}{name}"
-            yield Use.REPLICA, f"is a stopped replica of {source}. {advice} ALL on it"
+            reset = dialect.delete_channel(other.name or None)
+            advice = f"Use a new server, or if this one is only a copy of a replica, run {reset} on it"
+            yield Use.REPLICA, f"is a stopped replica of {other.address}. {advice}"
     if is_group_member(session, variables):
         yield Use.GROUP, "is a member of a Galera cluster or a replication group. Use a new server"
     own = resolve(session.address)
     if listed := next((address for address in managed if own & resolve(address)), None):
         advice = "Use a new server, or remove it from there"
         yield Use.LISTED, f"is {listed}, a source or candidate in the configuration. {advice}"
-    if variables.get("offline_mode") == "ON" or is_fenced(variables.get("init_connect", "")):
-        remedy = "remove the SIGNAL from init_connect" if session.is_mariadb else "clear offline_mode"
-        advice = f"Use a new server, or if this one is a copy, {remedy}"
+    if Access.of(dialect, variables).is_fenced:
+        advice = f"Use a new server, or if this one is a copy, {dialect.how_to_unfence}"
         yield Use.FENCED, f"is fenced, like a source or candidate. {advice}"
 
 

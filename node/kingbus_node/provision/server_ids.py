@@ -9,9 +9,9 @@ import zlib
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 
@@ -27,9 +27,9 @@ def unique_server_id(session: DbaSession, cluster: ClusterView) -> str:
 
 def refuse_source(session: DbaSession, variables: Mapping[str, str], cluster: ClusterView) -> None:
     """Raise OperationError for the cluster's source, under any address, and for a server with its identity."""
-    name = "server_id" if session.is_mariadb else "server_uuid"
-    if variables[name].lower() == cluster.source_fact(name).lower():
-        remedy = _new_id(session, cluster) if session.is_mariadb else "delete its auto.cnf and restart it"
+    name = session.dialect.identity_variable
+    if ServerIdentity.of(variables).name == cluster.source_identity.name:
+        remedy = "delete its auto.cnf and restart it" if session.dialect.has_server_uuid else _new_id(session, cluster)
         raise OperationError(
             f"{session.address} is the source {cluster.source}, or has its {name} {variables[name]}. If it is another "
             f"server, {remedy}",
@@ -67,14 +67,12 @@ def choose_server_id(session: DbaSession, variables: Mapping[str, str], cluster:
 
 def _taken_ids(cluster: ClusterView) -> dict[str, str]:
     """Return the owner of each server_id that the cluster knows of."""
-    sources = [*cluster.state.metadata.known_sources]
-    if isinstance(cluster.executed, MariadbState):
-        sources += [str(gtid.server) for gtid in cluster.executed]
+    sources = [*cluster.state.metadata.known_sources, *cluster.executed.writers()]  # MySQL's UUIDs match no id
     return {
         **dict.fromkeys(sources, "an earlier source"),
         **dict.fromkeys(map(str, cluster.replicas.values()), "another replica"),
         **dict.fromkeys((str(cluster.server_id), str(cluster.reader_id)), "Kingbus"),
-        cluster.source_fact("server_id"): "the source",
+        str(cluster.source_identity.server_id): "the source",
         "0": "servers that do not replicate",
     }
 

@@ -2,37 +2,29 @@
 
 from __future__ import annotations
 
-import contextlib
-import threading
-from collections.abc import Iterator
 from itertools import islice
-from typing import Final
 
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.binlog.constants import FIRST_POSITION, EventType
 from kingbus_node.binlog.event import EventHeader
+from kingbus_node.binlog.format_event import is_same_format
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.client.short_dump import short_dump
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import DumpError
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.provision.dump_source import DumpSource
-from kingbus_node.source.extra_dump import read_events
-from kingbus_node.source.history import is_same_format
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
-from kingbus_node.source.refusals import FATAL_READING_BINLOG
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.wakeup import Wakeup
-from kingbus_node.wire.commands import DumpFlag
-
-_NO_SERVER_ID: Final = 0  # a dump with this id ends no other dump
+from kingbus_node.wire.errors import ErrorCode
 
 
-def refuse_unless_source(address: Address, server: DumpSource, state: LogState) -> None:
+def refuse_unless_source(address: Address, server: ServerIdentity | DumpSource, state: LogState) -> None:
     """Raise OperationError unless the server is the one that wrote the log's last file."""
-    if f"uuid:{server.identity.lower()}" != source_identity(state):
+    if (server.key if isinstance(server, ServerIdentity) else f"uuid:{server.identity}") != source_identity(state):
         raise OperationError(
             f"{address} is not the source. Without GTIDs, only a copy of the source itself has a position in the "
             "binlogs: give that with --from",
@@ -83,23 +75,12 @@ def has_event(login: Login, address: Address, at_source: FilePosition, event: by
 def _first_events(login: Login, address: Address, start: FilePosition, count: int) -> list[bytes]:
     """Return a dump's first events, of which one is the file's FORMAT_DESCRIPTION; none if it lacks the position."""
     try:
-        with _dump(login, address, start) as events:
-            return list(islice(events, 1, 1 + count))  # after the artificial ROTATE
+        with short_dump(login.connect(address), start) as dump:
+            return [bytes(event) for event, _ in islice(dump.events(), 1, 1 + count)]  # after the artificial ROTATE
     except DumpError as error:
-        if error.code == FATAL_READING_BINLOG:
+        if error.code == ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG:
             return []
         raise OperationError(
             f"cannot read the binlog of {address}: {error}. Without GTIDs, {login.user} needs REPLICATION SLAVE",
             Reason.PRIVILEGES,
         ) from error
-
-
-@contextlib.contextmanager
-def _dump(login: Login, address: Address, start: FilePosition) -> Iterator[Iterator[bytes]]:
-    command = requests.binlog_dump(start.file, start.offset, int(DumpFlag.NON_BLOCK), _NO_SERVER_ID)
-    with contextlib.closing(Wakeup()) as wakeup, contextlib.closing(login.connect(address)) as connection:
-        connection.query(
-            "SET @master_binlog_checksum = @@GLOBAL.binlog_checksum, @source_binlog_checksum = @@GLOBAL.binlog_checksum"
-        )
-        with contextlib.closing(connection.start_dump(command, wakeup)) as link:
-            yield (bytes(event) for event, _ in read_events(link, threading.Event()))

@@ -10,8 +10,9 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import Options, quote, quote_name
+from kingbus_node.dbserver.dialect import Dialect, Options, quote, quote_name
 from kingbus_node.dbserver.facts.channels import TABLE_FILTERS, ChannelStatus, read_channels
+from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.util.addresses import Address
 
 NAME: Final = "kingbus_restore"
@@ -25,29 +26,35 @@ class ReplicaChannel:
 
     def __init__(self, session: DbaSession, *, default: bool = False) -> None:
         self._session, self._is_default = session, default
-        self.replica = session.replica_keyword
-        self.has_own_filters = session.dialect.has_channel_filters
-        self._name = None if default else NAME
-        if not session.is_mariadb:
-            self._name = (self._name or "") if self.has_own_filters else None
+        self.has_own_filters = session.dialect.has_channel_filters  # deprecated
+        self._name = _statement_name(session.dialect, default=default)
 
     def others(self) -> list[ChannelStatus]:
         """Return the status of the server's other channels."""
-        return [one for one in read_channels(self._session.connection) if not self._is_own(one) and one.address.host]
+        return [one for one in read_channels(self._session) if not self._is_own(one) and one.address.host]
 
     def status(self) -> ChannelStatus | None:
         """Return the status, or None if the channel does not exist."""
-        return next((one for one in read_channels(self._session.connection) if self._is_own(one)), None)
+        return next((one for one in read_channels(self._session) if self._is_own(one)), None)
 
     def worker_positions(self) -> list[FilePosition] | None:
         """Return where the last transaction of each parallel worker ends, or None if a MySQL server does not tell."""
-        if self._session.version < (8,):
+        if not self._session.dialect.has_worker_table:
             return [] if self._session.value("SELECT @@GLOBAL.slave_parallel_workers") == "0" else None
-        rows = self._session.connection.query(
+        rows = self._session.query(
             "SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info "
             f"WHERE Channel_name = '{'' if self._is_default else NAME}'"
         )
         return [FilePosition(str(file), int(offset or 0)) for file, offset in rows if file]
+
+    def worker_error(self) -> str:
+        """Return the error of one of MySQL's parallel workers, to which the channel's status only refers; or ''."""
+        if not self._session.dialect.relies_on_performance_schema:
+            return ""
+        return self._session.value(
+            "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker "
+            "WHERE LAST_ERROR_NUMBER > 0 ORDER BY LAST_ERROR_TIMESTAMP"
+        )
 
     def point_at(
         self,
@@ -78,10 +85,10 @@ class ReplicaChannel:
         )
 
     def set_filters(self, filters: dict[str, str]) -> None:
-        """Set filters in the form of `filters`; '' lifts one. Unless `has_own_filters`, they are the whole server's."""
+        """Set filters in the form of `filters`; '' lifts one. MySQL 5.7 has them only for the whole server."""
         if not filters:
             return
-        if self._session.is_mariadb:
+        if self._session.dialect.is_mariadb:
             changes = (f"SET GLOBAL replicate_{name} = {quote(value)}" for name, value in filters.items())
             self._session.run(
                 f"SET default_master_connection = '{NAME}'", *changes, "SET default_master_connection = ''"
@@ -117,7 +124,7 @@ class ReplicaChannel:
         self._session.run(self._session.dialect.delete_channel(self._name))
 
     def has_temporary_tables(self) -> bool:
-        return self._session.status("Replica_open_temp_tables", "Slave_open_temp_tables") > 0
+        return any(int(count) for count in read_status(self._session, ["replica_open_temp_tables"]).values())
 
     def _is_own(self, channel: ChannelStatus) -> bool:
         return not channel.name if self._is_default else channel.user == NAME
@@ -125,29 +132,27 @@ class ReplicaChannel:
 
 def remove_channels(session: DbaSession) -> None:
     """Stop and delete all of a server's channels. Raises ServerError."""
-    if session.is_mariadb:
-        names = sorted({"", *(one.name for one in read_channels(session.connection))})
-        statements = ["STOP ALL SLAVES", *(f"RESET SLAVE {quote(name)} ALL" for name in names)]
-    else:
-        statements = [f"STOP {session.replica_keyword}", f"RESET {session.replica_keyword} ALL"]
-    session.run(*statements, timeout=_STOP_TIMEOUT)
+    dialect = session.dialect
+    deletions = [dialect.delete_channel()]
+    if dialect.is_mariadb:  # it deletes one channel at a time
+        deletions += [dialect.delete_channel(one.name) for one in read_channels(session) if one.name]
+    session.run(f"STOP {dialect.all_channels}", *deletions, timeout=_STOP_TIMEOUT)
 
 
 def channel_users(session: DbaSession, source: str) -> list[str]:
     """Return the users of the channels that have connected to this `ChannelStatus.source`. Raises ServerError."""
-    return [one.user for one in read_channels(session.connection) if one.source.name == source]
+    return [one.user for one in read_channels(session) if one.source.name == source]
 
 
 def configured_filters(session: DbaSession, variables: Mapping[str, str]) -> list[str]:
     """Return the names of the filters that a new default channel would get."""
-    if session.is_mariadb:
+    if session.dialect.is_mariadb:
         return [name for kind in TABLE_FILTERS if variables.get(name := f"replicate_{kind.lower()}")]
     probe = ReplicaChannel(session)
-    if not probe.has_own_filters and (
-        channels := read_channels(session.connection)
-    ):  # a probe would overwrite the default channel
-        return channels[0].filter_options
-    if not probe.has_own_filters or variables["performance_schema"] == "OFF":
+    if not session.dialect.has_channel_filters and (channels := read_channels(session)):
+        # A probe would overwrite the default channel.
+        return [f"replicate_{kind.lower()}" for kind in channels[0].filters if kind in TABLE_FILTERS]
+    if not session.dialect.has_channel_filters or variables["performance_schema"] == "OFF":
         # Only a channel shows them, so a dry run finds none.
         probe.point_at(session.address, NAME, "", {}, by_gtid=False)  # gtid_mode may still be OFF
         filters = [f"replicate_{kind.lower()}" for kind in probe.filters()]
@@ -155,7 +160,16 @@ def configured_filters(session: DbaSession, variables: Mapping[str, str]) -> lis
         return filters
     select = "SELECT LOWER(FILTER_NAME) FROM performance_schema.replication_applier_{}filters WHERE FILTER_RULE <> ''"
     query = f"{select.format('global_')} UNION {select.format('')} AND CHANNEL_NAME = ''"
-    return [str(name) for (name,) in session.connection.query(query)]
+    return [str(name) for (name,) in session.query(query)]
+
+
+def _statement_name(dialect: Dialect, *, default: bool) -> str | None:
+    """Return how statements name the channel: see `Dialect.change_source`."""
+    if not dialect.has_channel_filters:  # MySQL 5.7 has only the default channel, unless it keeps its state in tables
+        return None
+    if not default:
+        return NAME
+    return None if dialect.is_mariadb else ""
 
 
 def _filter_list(name: str, shown: str) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.executor import Executor
-from kingbus_node.dbserver.managed.status import JOURNAL_SCHEMA
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA
 from kingbus_node.dbserver.queries import Queries
 
 SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA)
@@ -45,6 +45,11 @@ def drop_databases(server: Executor) -> None:
         *(f"DROP DATABASE {quote_name(name)}" for name in list_databases(server)),
         timeout=_DROP_TIMEOUT,
     )
+
+
+def has_prepared_xa(server: Queries) -> bool:
+    """Return whether an XA transaction is prepared. Unlike `prepared_xa`, this works on every version."""
+    return bool(server.query("XA RECOVER /*!50705 CONVERT XID */"))  # MySQL would send binary ids as text
 
 
 def prepared_xa(server: Queries) -> list[str]:

@@ -1,15 +1,26 @@
-"""Puts the accounts that a dump has brought into effect."""
+"""Reads the accounts that a dump has brought, and puts them into effect."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
 from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.queries import Queries
 
 if TYPE_CHECKING:
     from kingbus_node.dbserver.dba.session import DbaSession
 
 FLUSH_PRIVILEGES: Final = "FLUSH LOCAL PRIVILEGES"
+
+
+def accounts_by_plugin(server: Queries) -> dict[str, tuple[str, int]]:
+    """Return for each authentication plugin its first account, and how many it has. Raises ServerError."""
+    if server.dialect.is_mariadb:  # its view mysql.user may not work before an upgrade
+        return {}
+    rows = server.query(
+        "SELECT plugin, MIN(CONCAT(user, '@', host)), COUNT(*) FROM mysql.user WHERE plugin <> '' GROUP BY plugin"
+    )
+    return {str(plugin): (str(first), int(count or 0)) for plugin, first, count in rows}
 
 
 def activate_accounts(session: DbaSession) -> None:

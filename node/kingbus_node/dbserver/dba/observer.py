@@ -11,8 +11,8 @@ from kingbus_node.util.addresses import Address
 class Observer:
     """An observer that shows nothing. Any method may raise OperationError to interrupt the command.
 
-    With `dry_run`, a `Session` passes its changes to `show` instead of making them. So a command has only one list of
-    its steps, and a dry run merely leaves out the waits and the checks of the result.
+    With `dry_run`, a `DbaSession` passes its changes to `show` instead of making them. So a command has only one list
+    of its steps, and a dry run merely leaves out the waits and the checks of the result.
     """
 
     def __init__(self, *, dry_run: bool = False) -> None:

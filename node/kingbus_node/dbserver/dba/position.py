@@ -5,6 +5,7 @@ from __future__ import annotations
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.executor import Executor
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_files
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.queries import Queries
 
@@ -29,8 +30,8 @@ def anonymous_binlog(server: Queries) -> str:
     if not server.dialect.has_gtid_mode or read_variable(server, "log_bin") != "1":
         return ""
     # A change of gtid_mode starts a new file, so the event after a file's two header events stands for all.
-    for name, *_ in reversed(server.query("SHOW BINARY LOGS")):
-        for event in server.table(f"SHOW BINLOG EVENTS IN {quote(str(name))} LIMIT 2, 1"):
+    for name, _ in reversed(read_binlog_files(server)):
+        for event in server.table(f"SHOW BINLOG EVENTS IN {quote(name)} LIMIT 2, 1"):
             if event["Event_type"] not in ("Rotate", "Stop"):
-                return str(name) if event["Event_type"] == "Anonymous_Gtid" else ""
+                return name if event["Event_type"] == "Anonymous_Gtid" else ""
     return ""

@@ -1,31 +1,136 @@
-"""The privileges that each job needs on a server, and the refusal of an account that lacks some."""
+"""The privileges that each job needs on a server, and the refusal of an account that lacks some.
+
+A job is refused only for a privilege without which it would fail or miss data. The GRANT in the refusal also has those
+that only some data or some steps need, so that one GRANT is enough.
+"""
 
 from __future__ import annotations
 
-from enum import Enum, auto
-from typing import Final
+from collections.abc import Iterator, Sequence
+from enum import Flag, auto
+from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.facts.grants import Grants
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.grants import GLOBAL, Grants
 from kingbus_node.util.addresses import Address
 
-_CHANGE: Final = ("SELECT", "INSERT", "CREATE", "DROP", "EVENT", "PROCESS", "RELOAD")
+_TO_DUMP: Final = ("SELECT", "SHOW VIEW", "TRIGGER", "EVENT", "RELOAD")
+"""Without any of the first four, the tools leave objects out and still exit with 0."""
+_TO_REPLACE: Final = ("SELECT", "INSERT", "DELETE", "CREATE", "DROP", "EVENT", "PROCESS", "RELOAD")
+_TO_LOAD: Final = (
+    *("UPDATE", "ALTER", "REFERENCES", "LOCK TABLES", "CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE", "ALTER ROUTINE"),
+    *("EXECUTE", "TRIGGER", "CREATE TABLESPACE"),
+)
 
 
-class Job(Enum):
-    """The work for which a command logs in to a server."""
+class Job(Flag):
+    """The kinds of work for which a command logs in to a server."""
 
+    INSPECT = auto()  # tell whether it can be copied
+    DUMP = auto()
+    READ_BINLOG = auto()  # tie a dump without GTIDs to the log
+    CLONE = auto()  # be the donor of a clone
     FILL = auto()  # replace its data, and make it replicate: a restore, a new replica or a rebuild
     REWIND = auto()
     PREPARE = auto()
 
+    @classmethod
+    def dumping(cls, *, by_position: bool) -> Job:
+        return cls.DUMP | cls.READ_BINLOG if by_position else cls.DUMP
 
-def check_privileges(grants: Grants, job: Job, user: str, address: Address) -> None:  # noqa: ARG001
-    """Raise OperationError unless the account has all that the job needs."""
-    missing = grants.missing(_CHANGE)
-    if not (grants.has("SUPER") or grants.has("SYSTEM_VARIABLES_ADMIN")):
-        missing.append("SUPER")
-    if missing:
-        raise OperationError(
-            f"{user} lacks {', '.join(missing)} on {address}. Use an account with all privileges", Reason.PRIVILEGES
-        )
+    @property
+    def changes_server(self) -> bool:
+        return bool(self & (Job.CLONE | Job.FILL | Job.REWIND | Job.PREPARE))
+
+
+class _Need(NamedTuple):
+    privilege: str
+    instead: str = ""  # another privilege that will do
+    scope: str = GLOBAL
+
+    def is_met(self, grants: Grants) -> bool:
+        return any(grants.has(name, self.scope) for name in (self.privilege, self.instead) if name)
+
+
+def missing_privileges(grants: Grants, dialect: Dialect, job: Job) -> list[str]:
+    """Return the privileges for whose lack the job is refused."""
+    return list(dict.fromkeys(need.privilege for need in _required(dialect, job) if not need.is_met(grants)))
+
+
+def check_privileges(grants: Grants, dialect: Dialect, job: Job, user: str, address: Address) -> None:
+    """Raise OperationError unless the account has what the job needs."""
+    if missing := missing_privileges(grants, dialect, job):
+        advised = [need.privilege for need in _advised(dialect, job) if not need.is_met(grants)]
+        raise privilege_refusal(grants, user, address, missing, advised, to_pass_on=Job.PREPARE in job)
+
+
+def privilege_refusal(
+    grants: Grants,
+    user: str,
+    address: Address,
+    missing: Sequence[str],
+    advised: Sequence[str] = (),
+    *,
+    to_pass_on: bool = False,
+) -> OperationError:
+    """Return the refusal of an account, with the statement that gives it the `missing` and the `advised` privileges.
+    `to_pass_on`: it must be able to grant them.
+    """
+    grant = grants.statement(dict.fromkeys([*missing, *advised]))
+    if to_pass_on:
+        grant += " WITH GRANT OPTION"
+    revoked = sorted({one.scope for one in grants.revoked if not one.privileges.isdisjoint(missing)})
+    because = f" (see its partial revoke on {', '.join(revoked)})" if revoked else ""
+    # Outside the binlog, because on a replica the GRANT would be an errant transaction.
+    return OperationError(
+        f"{user} lacks {', '.join(missing)} on {address}{because}. Use another account, or as an administrator run "
+        f"there: SET sql_log_bin = 0; {grant};",
+        Reason.PRIVILEGES,
+    )
+
+
+def _required(dialect: Dialect, job: Job) -> Iterator[_Need]:
+    if Job.DUMP in job:
+        yield from map(_Need, _TO_DUMP)
+        if dialect.has_dynamic_privileges:
+            yield _Need("XA_RECOVER_ADMIN")
+    # After a clone, the recipient has the donor's accounts, so the donor's login finishes the work there.
+    if job & (Job.FILL | Job.REWIND | Job.CLONE):
+        yield from map(_Need, _TO_REPLACE)
+        yield _or_super(dialect, dialect.replica_admin_privilege)
+    if Job.CLONE in job and dialect.can_clone:
+        yield _Need("BACKUP_ADMIN")
+    if Job.PREPARE in job:
+        yield from map(_Need, ("SELECT", "EVENT", "PROCESS", "RELOAD"))
+        yield _Need("INSERT", scope="mysql.*")  # for INSTALL PLUGIN
+    if Job.READ_BINLOG in job:
+        yield _Need("REPLICATION SLAVE")
+        yield _or_super(dialect, dialect.binlog_monitor_privilege)
+    if job.changes_server:
+        yield _Need("SUPER", "SYSTEM_VARIABLES_ADMIN")
+        yield _or_super(dialect, dialect.skip_binlog_privilege)
+    yield _Need("SELECT")
+    yield _or_super(dialect, dialect.replica_monitor_privilege)
+
+
+def _advised(dialect: Dialect, job: Job) -> Iterator[_Need]:
+    if job & (Job.INSPECT | Job.DUMP):
+        yield from _required(dialect, Job.DUMP)
+        yield _or_super(dialect, dialect.binlog_monitor_privilege)
+    if job.changes_server:
+        yield _Need("SUPER")
+        yield from map(_Need, dialect.admin_privileges if dialect.can_be_managed else ("REPLICATION SLAVE",))
+    if Job.PREPARE in job:
+        yield from map(_Need, ("CREATE USER", "DELETE", dialect.binlog_monitor_privilege))
+    if job & (Job.FILL | Job.REWIND | Job.CLONE):
+        yield from map(_Need, _TO_LOAD)
+        yield _or_super(dialect, dialect.replay_privilege)
+        if dialect.has_dynamic_privileges:
+            yield _Need("XA_RECOVER_ADMIN")
+        if dialect.can_clone:
+            yield _Need("CLONE_ADMIN")
+
+
+def _or_super(dialect: Dialect, privilege: str) -> _Need:
+    return _Need(privilege, "SUPER" if dialect.super_implies_others else "")

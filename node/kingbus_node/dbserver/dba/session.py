@@ -23,7 +23,7 @@ from kingbus_node.dbserver.executor import Executor, RealExecutor, RecordingExec
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables, read_variables
-from kingbus_node.dbserver.managed.status import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.util.addresses import Address
 
 FLUSH_PRIVILEGES: Final = grant_tables.FLUSH_PRIVILEGES
@@ -86,22 +86,30 @@ class DbaSession(Executor):
         try:
             self.grants = read_grants(self.connection)
             """The account's privileges at the login."""
-            check_privileges(self.grants, self.job, login.user, self.address)
             self.connection.enable_multi_statements()
             setup = (
                 "SET SESSION autocommit = 1, sql_mode = '', sql_safe_updates = 0, time_zone = 'SYSTEM'",
-                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, sql_log_bin = 0",
+                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1",
                 f"SET SESSION lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = {_IDLE_TIMEOUT}",
                 f"SET SESSION {self.dialect.time_limit_variable} = 0",
                 "SET SESSION TRANSACTION READ WRITE",
             )
             self.connection.run(setup)
+            self.take_on(self.job)
             self.id = int(self.value("SELECT CONNECTION_ID()"))
         except BaseException:
             self.close()
             raise
 
+    def take_on(self, job: Job) -> None:
+        """Extend the session to another job. Raises OperationError if the account lacks privileges for it."""
+        check_privileges(self.grants, self.dialect, job, self.login.user, self.address)
+        if job.changes_server:
+            self.connection.run(["SET SESSION sql_log_bin = 0"])
+        self.job |= job
+
     def run(self, *statements: str, timeout: float | None = None) -> None:
+        assert self.job.changes_server  # any other session would write to the binlog
         self._executor.run(*statements, timeout=timeout or QUERY_TIMEOUT)
 
     def secret(self, value: str, name: str = "password") -> str:
@@ -173,7 +181,7 @@ class DbaSession(Executor):
     @property
     def has_tls(self) -> bool:
         """Whether the server can replicate over TLS 1.2, which Kingbus requires. MySQL 5.7 with yaSSL cannot."""
-        return self.version >= (8,) or "TLSv1.2" in self.value("SELECT @@GLOBAL.tls_version")
+        return not self.dialect.may_lack_tls_1_2 or "TLSv1.2" in self.value("SELECT @@GLOBAL.tls_version")
 
     # Deprecated: these go once their users have switched.
 

@@ -168,7 +168,7 @@ def literal(name: str, value: str) -> str:
 
 def _can_replicate(session: DbaSession) -> bool:
     """Return False for MySQL 5.7 that was started without a server_id, as it is by default. SET GLOBAL is too late."""
-    if session.dialect.is_mariadb or session.dialect.version >= (8,):
+    if not session.dialect.needs_server_id_at_start:
         return True
     try:
         session.value("SHOW RELAYLOG EVENTS LIMIT 0")
