@@ -87,9 +87,7 @@ class Progress(Observer):
             click.echo("\r\x1b[K", nl=False, err=True)
 
 
-def log_in(
-    logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job = Job.FILL
-) -> DbaSession:
+def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job) -> DbaSession:
     """Use the first login that a server accepts, which may have its own accounts or already the source's. `option`
     names the file with the source's login.
     """

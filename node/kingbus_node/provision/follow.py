@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH
 from kingbus_node.binlog.position import FilePosition, Position
-from kingbus_node.dbserver.comparison.compare import has_reached as has_reached
+from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.position import read_position

@@ -67,9 +67,6 @@ class CommandRecord:
         return f"REPLACE INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})"
 
 
-Journal = CommandRecord  # deprecated
-
-
 def unfinished_command(session: DbaSession) -> Command | None:
     """Return the command that has begun to change the server, and not finished. Raises ServerError, OperationError."""
     values = _read(session)

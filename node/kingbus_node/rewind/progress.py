@@ -9,7 +9,7 @@ from typing import Any, Literal, Self
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.provision.journal import Command, Journal
+from kingbus_node.provision.journal import Command, CommandRecord
 
 
 @dataclass(slots=True)
@@ -23,7 +23,7 @@ class RejoinResult:
 
 
 @dataclass(slots=True, kw_only=True)
-class RejoinRecord(Journal):
+class RejoinRecord(CommandRecord):
     """The journal of a server whose data is right, after an undo or a copy. The field names are stored."""
 
     command: Command = Command.REWIND  # also after a rebuild's copy, since the remaining steps are the same

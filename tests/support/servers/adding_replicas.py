@@ -14,12 +14,12 @@ from click.testing import CliRunner, Result
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli import main
+from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision.follow import has_reached
 from support.commands import KINGBUS
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import ArchivedSource

@@ -26,7 +26,6 @@ class ReplicaChannel:
 
     def __init__(self, session: DbaSession, *, default: bool = False) -> None:
         self._session, self._is_default = session, default
-        self.has_own_filters = session.dialect.has_channel_filters  # deprecated
         self._name = _statement_name(session.dialect, default=default)
 
     def others(self) -> list[ChannelStatus]:

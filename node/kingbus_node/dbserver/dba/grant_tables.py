@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.queries import Queries
-
-if TYPE_CHECKING:
-    from kingbus_node.dbserver.dba.session import DbaSession
 
 FLUSH_PRIVILEGES: Final = "FLUSH LOCAL PRIVILEGES"
 

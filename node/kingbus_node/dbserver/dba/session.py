@@ -1,46 +1,33 @@
-"""The DBA's session on a server. Nothing that it does enters the server's binlog, unless it sets sql_log_bin."""
+"""The DBA's session on a server. None of its changes enters the server's binlog, unless it sets sql_log_bin."""
 
 from __future__ import annotations
 
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
-from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT
-from kingbus_node.dbserver.dba import databases, grant_tables
 from kingbus_node.dbserver.dba import position as positions
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
-from kingbus_node.dbserver.dialect import old_variable, quote
 from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.executor import Executor, RealExecutor, RecordingExecutor
 from kingbus_node.dbserver.facts.grants import read_grants
-from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables, read_variables
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.util.addresses import Address
 
-FLUSH_PRIVILEGES: Final = grant_tables.FLUSH_PRIVILEGES
 LOCK_WAIT_TIMEOUT: Final = 60
 """Seconds that a statement waits for another session's lock. The default is a year, or a day."""
 
-SYSTEM_SCHEMAS: Final = databases.SYSTEM_SCHEMAS
 _IDLE_TIMEOUT: Final = 300  # seconds after which the server frees the lock of a machine that has vanished
 _PING_INTERVAL: Final = 2.0
 _POLL_INTERVAL: Final = 0.1
 
 _T = TypeVar("_T")
-
-if TYPE_CHECKING:
-
-    class _DictVariables(Variables, dict[str, str]):
-        """Deprecated: `Variables`, for the callers that still annotate them as a dict."""
 
 
 @contextlib.contextmanager
@@ -78,7 +65,6 @@ class DbaSession(Executor):
         self.login = login
         self.connection = login.connect(self.address)
         super().__init__(self.connection)
-        self.flavor, self.version = self.dialect.flavor, self.dialect.version
         self._executor: Executor = (
             RecordingExecutor(self.connection, self._show) if self.observer.dry_run else RealExecutor(self.connection)
         )
@@ -164,9 +150,9 @@ class DbaSession(Executor):
         """`lock` the server, except in a dry run, which must not keep it from being promoted."""
         self.perform(self.lock, lambda: None)
 
-    def variables(self) -> _DictVariables:
+    def variables(self) -> Variables:
         """Return the global variables; in a dry run, as if the `assume`d changes had been made."""
-        return read_variables(self).updated(self._assumed)  # type: ignore[return-value]
+        return read_variables(self).updated(self._assumed)
 
     def assume(self, values: Mapping[str, str]) -> None:
         """Tell a dry run what global variables the shown statements have set, so that later ones build on that."""
@@ -183,69 +169,7 @@ class DbaSession(Executor):
         """Whether the server can replicate over TLS 1.2, which Kingbus requires. MySQL 5.7 with yaSSL cannot."""
         return not self.dialect.may_lack_tls_1_2 or "TLSv1.2" in self.value("SELECT @@GLOBAL.tls_version")
 
-    # Deprecated: these go once their users have switched.
+    # Deprecated: this goes once its user has switched.
 
-    @property
-    def executor(self) -> Executor:
-        return self
-
-    @property
-    def is_mariadb(self) -> bool:
-        return self.flavor is Flavor.MARIADB
-
-    @property
-    def replica_keyword(self) -> str:
-        return self.dialect.replica_keyword
-
-    @property
-    def no_time_limit(self) -> str:
-        return f"{self.dialect.time_limit_variable} = 0"
-
-    @property
-    def dry_run(self) -> bool:
-        return self.observer.dry_run
-
-    def status(self, *names: str) -> int:
-        rows = self.connection.query(f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(quote, names))})")
-        return int(rows[0][1] or 0) if rows else 0
-
-    def activate_accounts(self) -> None:
-        grant_tables.activate_accounts(self)
-
-    def identity(self) -> str:
-        return read_identity(self.connection).key
-
-    def position(self) -> ExecutedSet:
-        return positions.read_position(self)
-
-    def binlog_state(self) -> MariadbState:
-        return MariadbState.parse(self.value("SELECT @@GLOBAL.gtid_binlog_state") if self.is_mariadb else "")
-
-    def anonymous_binlog(self) -> str:
-        return positions.anonymous_binlog(self)
-
-    @property
-    def reset_statement(self) -> str:
-        return self.dialect.reset_binlogs
-
-    def reset_gtids(self, position: ExecutedSet | str | None = None) -> None:
-        positions.reset_gtids(self, position)
-
-    def databases(self) -> list[str]:
-        return databases.list_databases(self)
-
-    def has_table(self, table: str) -> bool:
-        return databases.has_table(self, table)
-
-    def is_empty(self) -> bool:
-        return databases.is_empty(self)
-
-    def drop_databases(self) -> None:
-        databases.drop_databases(self)
-
-    def prepared_xa(self) -> list[str]:
-        return databases.prepared_xa(self)
-
-
-def variable_name(variables: Mapping[str, object], name: str) -> str:
-    return name if name in set(variables) else old_variable(name)
+    def reset_gtids(self) -> None:
+        positions.reset_gtids(self)
