@@ -315,7 +315,9 @@ class Dialect:
     @property
     def replica_monitor_privilege(self) -> str:
         """The privilege for `show_channels`."""
-        return "SLAVE MONITOR" if self._mariadb_since(10, 5, 9) else "REPLICATION CLIENT"
+        if self._mariadb_since(10, 5, 9):
+            return "SLAVE MONITOR"
+        return "REPLICATION SLAVE ADMIN" if self._mariadb_since(10, 5, 2) else "REPLICATION CLIENT"
 
     @property
     def fence_privilege(self) -> str:
