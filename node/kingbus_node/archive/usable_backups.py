@@ -170,10 +170,6 @@ def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
     return compare(gtids, state).errant()
 
 
-def has_diverged(gtids: ExecutedSet, state: LogState) -> bool:
-    return compare(gtids, state).has_diverged()
-
-
 def _includes(state: LogState, gtids: ExecutedSet | None) -> bool:
     return gtids is None or not compare(gtids, state).errant()
 

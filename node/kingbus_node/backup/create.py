@@ -13,18 +13,21 @@ from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupS
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.ranges import end_state
-from kingbus_node.archive.usable_backups import gtids_beyond, has_diverged
 from kingbus_node.backup.history import check_binlog
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet, parse_uuid
-from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.cluster.filtered_replicas import find_filtered
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job, check_privileges
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.provision.dump import Dump
-from kingbus_node.provision.dump_source import DumpSource, inexact_column_warnings, inspect_dump_source, read_gtids
+from kingbus_node.provision.dump_source import check_copyable, inexact_column_warnings, read_data_position
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.provision.tool_output import ToolOutput
-from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
@@ -58,19 +61,23 @@ def create_backup(
             "out --command, to take a dump"
         )
     with contextlib.closing(login.connect(address)) as connection:
-        server = inspect_dump_source(connection, by_position=by_position)
+        dialect = connection.dialect
+        if command is None:  # first, so that one refusal names all that is missing
+            check_privileges(
+                read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
+            )
+        check_copyable(connection, address, by_position=by_position)
         if command is None:
             for warning in inexact_column_warnings(connection):
                 warn(warning)
-        gtids = read_gtids(connection, server.flavor)
-        # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
-        written = gtids if isinstance(gtids, GtidSet) else connection.query("SELECT @@gtid_binlog_state")[0][0]
+        identity = read_identity(connection)
+        gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
     if by_position:
-        refuse_unless_source(address, server, end)
+        refuse_unless_source(address, identity, end)
         check_binlog(catalog, end, login, address)
     else:
-        check_history(address, server, gtids, MariadbState.parse(written) if isinstance(written, str) else gtids, end)
-    running = _dump(catalog, end, login, address) if command is None else _command(command, login, address, server)
+        check_history(address, identity, gtids, end, is_replica=is_replica)
+    running = _dump(catalog, end, login, address) if command is None else _command(command, login, address)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
     try:
         with running as tool:
@@ -82,9 +89,9 @@ def create_backup(
         backup = Backup(
             id=backup_id,
             kind=BackupKind.DUMP if command is None else BackupKind.COMMAND,
-            flavor=server.flavor,
+            flavor=dialect.flavor,
             server=str(address),
-            server_version=server.version,
+            server_version=dialect.version_text,
             gtids_before=tool.before.to_json(),
             gtids_after=after.to_json(),
             started=started,
@@ -104,27 +111,27 @@ def create_backup(
 
 
 def check_history(
-    address: Address, server: DumpSource, gtids: ExecutedSet, written: ExecutedSet, end: LogState
+    address: Address, identity: ServerIdentity, server: ServerGtids, end: LogState, *, is_replica: bool
 ) -> None:
     """Raise OperationError if the archive, which ends at `end`, will never reach a server's GTIDs, or knows it as a
-    filtered replica. `written` has the server's own transactions. A server that is only ahead passes: it may have been
-    promoted a moment ago.
+    filtered replica. A server that is only ahead passes: it may have been promoted a moment ago.
     """
-    if server.flavor is not end.flavor:
-        raise OperationError(f"{address} runs {server.flavor}, but the archive has {end.flavor or 'no'} binlogs")
-    kind = "uuid" if isinstance(gtids, GtidSet) else "server_id"
-    if filtered := find_filtered(end.metadata, f"{kind}:{server.identity}"):
+    gtids = server.data_position(is_replica=is_replica)
+    if gtids.flavor is not end.flavor:
+        raise OperationError(f"{address} runs {gtids.flavor}, but the archive has {end.flavor or 'no'} binlogs")
+    if filtered := find_filtered(end.metadata, identity.key):
         raise OperationError(f"{address} {filtered.describe('Use another server')}", Reason.FILTERED)
-    source = end.metadata.source
-    source_identity = source.server_uuid if isinstance(gtids, GtidSet) else str(source.server_id)
-    beyond = gtids_beyond(end, gtids)
-    errant = _written_by(gtids_beyond(end, written), server.identity) if server.identity != source_identity else None
-    if errant and server.is_replica:
+    source = ServerIdentity(end.metadata.source.server_id, end.metadata.source.server_uuid)
+    # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
+    errant = compare(server.executed, end).errant().written_by(identity.name)
+    if errant and is_replica and identity.name != source.name:
         raise OperationError(
             f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
             "may differ from the source. Use another server, or see docs/archive.md#dumps"
         )
-    if has_diverged(gtids, end) and beyond != _written_by(beyond, source_identity):
+    comparison = compare(gtids, end)
+    beyond = comparison.errant()
+    if comparison.has_diverged() and beyond.writers() != {source.name}:
         raise OperationError(
             f"{address} has {beyond}, which the archive went on without: it is not the source of this archive or one "
             "of its replicas. Check --from and archive.url"
@@ -138,12 +145,6 @@ def check_history(
         )
 
 
-def _written_by(gtids: ExecutedSet, identity: str) -> ExecutedSet:
-    if isinstance(gtids, GtidSet):
-        return gtids.only(parse_uuid(identity)) if identity else GtidSet()
-    return MariadbState(gtid for gtid in gtids if str(gtid.server) == identity)
-
-
 @contextlib.contextmanager
 def _dump(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address) -> Iterator[_Running]:
     with Dump(login, address, by_position=end.metadata.by_position) as dump:
@@ -154,10 +155,10 @@ def _dump(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address
 
 
 @contextlib.contextmanager
-def _command(command: str, login: Login, address: Address, server: DumpSource) -> Iterator[_Running]:
+def _command(command: str, login: Login, address: Address) -> Iterator[_Running]:
     def gtids() -> ExecutedSet:
         with contextlib.closing(login.connect(address)) as connection:
-            return read_gtids(connection, server.flavor)
+            return read_data_position(connection)
 
     if (bash := shutil.which("bash")) is None:
         raise OperationError("--command needs bash in PATH, to notice a failure in any stage of a pipeline")
