@@ -19,6 +19,7 @@ from support.servers.restoring_into import RELEASES, ArchivedSource, channels, r
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.position import reset_gtids
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
@@ -131,7 +132,7 @@ class Accident(ArchivedSource):
         server = self.empty_server()
         with closing(DbaSession(Login("root"), Address("127.0.0.1", server.port), job=Job.FILL)) as session:
             session.run("DROP TABLE IF EXISTS mysql.kingbus_skipped_gtids")
-            session.reset_gtids()
+            reset_gtids(session)
         client = [server.binaries.dump.parent / server.flavor, "--no-defaults", "--comments", "-uroot", "-h127.0.0.1"]
         run(*client, f"-P{server.port}", stdin=b"SET sql_log_bin = 0;\n" + self.file.read_bytes(), text=False)
         return server
