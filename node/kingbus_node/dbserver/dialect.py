@@ -261,6 +261,11 @@ class Dialect:
         """Whether SHOW BINARY LOGS and its like hang while commits wait for a semi-sync acknowledgement."""
         return self.is_mariadb
 
+    @property
+    def has_data_dictionary(self) -> bool:
+        """Whether InnoDB's catalogue has tables by their own names. Otherwise its INNODB_SYS views have file names."""
+        return self._mysql_since(8)
+
     # Variables
 
     @property
