@@ -31,8 +31,9 @@ from hypothesis import strategies as st
 from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import QueryError, ServerError
-from kingbus_node.dbserver.queries import Row
+from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.users import UsersError, load_users
 from kingbus_node.source.checks import ReplicaIdentity, check_and_register
@@ -52,7 +53,7 @@ DOCUMENTS = st.recursive(
 )
 
 
-class ScriptedConnection:
+class ScriptedConnection(Queries):
     """A fake source connection that returns the given results, and after them always a row of "1" values."""
 
     tls = compression = None
@@ -60,7 +61,7 @@ class ScriptedConnection:
     endpoint = Address("127.0.0.1", 3306)
 
     def __init__(self, greeting: str, answers: list[Sequence[Row]]) -> None:
-        self.server_version = greeting
+        self.dialect = Dialect.of(greeting)
         self._answers = answers
 
     def query(self, _sql: str) -> Sequence[Row]:
@@ -68,6 +69,9 @@ class ScriptedConnection:
         if not answer:
             raise QueryError(1193, "Unknown system variable")
         return answer
+
+    def table(self, sql: str) -> list[dict[str, str | None]]:
+        return [dict(zip(("Master_Host", "Master_Port", "Master_User"), row, strict=False)) for row in self.query(sql)]
 
     def execute(self, _command: bytes) -> None:
         return

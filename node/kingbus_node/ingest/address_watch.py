@@ -20,8 +20,7 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.comparison.compare import compare
 
 LEFT_AFTER: Final = 8  # connections
 LEFT_BALANCED_AFTER: Final = 24
@@ -45,7 +44,7 @@ class Sighting:
     log_gtids: ExecutedSet | None
 
 
-class Step(Enum):
+class AddressDecision(Enum):
     STAY = auto()
     LOOK_AGAIN = auto()  # soon, because it is not clear yet whether the address has left
     FOLLOW = auto()
@@ -66,13 +65,13 @@ class AddressWatch:
         self.overdue_since: float | None = None
         """When the server that the address leads to was first seen with transactions that are overdue."""
 
-    def observe(self, seen: Sighting) -> Step:
+    def observe(self, seen: Sighting) -> AddressDecision:
         if seen.dump_identity != self._dump_identity:
             self._begin(seen)
         is_balanced = self._record(seen)
         if seen.identity == seen.dump_identity:
             self._elsewhere, self._dump_is_replica, self.overdue_since = 0, not seen.is_primary, None
-            return Step.STAY
+            return AddressDecision.STAY
         if not self._elsewhere:
             self._left_at = seen.time
         self._elsewhere += 1
@@ -82,10 +81,10 @@ class AddressWatch:
         if since is not None and (has_left or (self._dump_is_replica and seen.is_primary and seen.has_log)):
             return self._follow(seen)
         if not has_left:
-            return Step.LOOK_AGAIN
+            return AddressDecision.LOOK_AGAIN
         if not is_balanced and (seen.is_primary or seen.time - self._left_at >= FOLLOW_TO_REPLICA_AFTER):
             return self._follow(seen)
-        return Step.STAY
+        return AddressDecision.STAY
 
     def _begin(self, seen: Sighting) -> None:
         """Start afresh for a dump from another server. The address led there when the dump connected."""
@@ -108,16 +107,15 @@ class AddressWatch:
             earlier = self._ahead[seen.identity] = seen
         return earlier.time if seen.dump_is_idle and seen.time - earlier.time >= OVERDUE_AFTER else None
 
-    def _follow(self, seen: Sighting) -> Step:
+    def _follow(self, seen: Sighting) -> AddressDecision:
         # A balancer that prefers the idlest server leads back to the one that the dump leaves: recognize that.
         self._last_seen[seen.dump_identity] = seen.time
         self._elsewhere, self._ahead, self.overdue_since = 0, {}, None
-        return Step.FOLLOW
+        return AddressDecision.FOLLOW
 
 
 def _has_all(log_gtids: ExecutedSet | None, executed: ExecutedSet) -> bool:
-    if isinstance(log_gtids, GtidSet) and isinstance(executed, GtidSet):
-        return not executed - log_gtids
-    if isinstance(log_gtids, MariadbState) and isinstance(executed, MariadbState):
-        return all(log_gtids.has(gtid) for gtid in executed.position().values())
-    return not executed
+    if log_gtids is None:
+        return not executed
+    # The roles are swapped, so that only a MariaDB server's newest GTIDs count: older ones may predate the log.
+    return not compare(log_gtids, executed).missing()

@@ -37,6 +37,7 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import Refused, ServerError
+from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas
 from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
@@ -52,7 +53,6 @@ from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor, Target
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.other_replicas import enough_other_replicas
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.settings import Switch, effective_settings, first_endpoint, override_warnings, seed
 from kingbus_node.source.status import SourceState, SourceStatus

@@ -11,13 +11,13 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.comparison.base import LogGtids
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, ServerError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
-from kingbus_node.source.gtid_gaps import describe_purged, missing_gtids, position_in, purged_position
 from kingbus_node.source.gtid_reuse import find_reused_gtid
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.readable import ReadableLog
@@ -49,7 +49,7 @@ def run_preflight(
     unlogged: GtidSet | None = None,
 ) -> Preflight:
     """Check the first endpoint that responds. `flavor`, `log_gtids`: the log's flavor and GTIDs; None if it is empty.
-    `deleted`: see `missing_gtids`. `unlogged`: see `unlogged_gtids`.
+    `deleted`: see `deleted_domains`. `unlogged`: see `LogState.unlogged`.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
     failures: list[str] = []
@@ -61,9 +61,9 @@ def run_preflight(
             continue
         if log_gtids is None:
             return Preflight(endpoint, info, "", "")
-        purged = _purged_gtids(log_gtids, info, unlogged or GtidSet())
-        missing = missing_gtids(log_gtids, info, deleted=deleted)
-        return Preflight(endpoint, info, missing, purged, position_in(log_gtids, info))
+        comparison = compare(info.gtids, LogGtids(log_gtids, unlogged or GtidSet()))
+        missing = str(comparison.missing(deleted_domains=deleted))
+        return Preflight(endpoint, info, missing, comparison.describe_purged(), comparison.position_in_log())
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
@@ -72,22 +72,15 @@ def _query_server(
 ) -> SourceInfo:
     with contextlib.closing(ServerConnection.open(endpoint, settings, Wakeup())) as connection:
         info = check_and_register(connection, settings, replica, _HEARTBEAT, flavor)
-        return with_purged(connection, info, ExtraDumps(endpoint, settings, replica, info.flavor))
+        return with_purged(connection, info, ExtraDumps(endpoint, settings))
 
 
-def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: ReplicaIdentity, result: Preflight) -> str:
+def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, result: Preflight) -> str:
+    """Return a GTID of the log that a MySQL server has reused; '' if none is found."""
     if result.info.flavor is not Flavor.MYSQL:
         return ""
     try:
-        return find_reused_gtid(log, result.info, ExtraDumps(result.endpoint, settings, replica, Flavor.MYSQL))
+        return find_reused_gtid(log, result.info, ExtraDumps(result.endpoint, settings))
     except (ServerError, BinlogError, StoreError) as error:
         logger.info("cannot check whether %s has reused GTIDs: %s", result.endpoint, error)
         return ""
-
-
-def _purged_gtids(log_gtids: ExecutedSet, info: SourceInfo, unlogged: GtidSet) -> str:
-    if isinstance(log_gtids, GtidSet) and isinstance(info.purged, GtidSet):
-        return str(info.purged - log_gtids - unlogged)
-    if isinstance(log_gtids, MariadbState) and isinstance(info.purged, MariadbState):
-        return describe_purged(log_gtids, purged_position(log_gtids, info))
-    return ""

@@ -14,28 +14,24 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.ingest.address_watch import AddressWatch, Sighting, Step
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.facts.semi_sync import SemiSync, read_semi_sync
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas
+from kingbus_node.ingest.address_watch import AddressDecision, AddressWatch, Sighting
 from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
-from kingbus_node.source.gtid_gaps import missing_gtids
-from kingbus_node.source.history import binlog_end, server_identity
-from kingbus_node.source.metadata import unlogged_gtids
-from kingbus_node.source.other_replicas import (
-    enough_other_replicas,
-    log_not_acknowledging,
-    may_stop_acknowledging,
-    read_semi_sync,
-)
+from kingbus_node.source.other_replicas import log_not_acknowledging, may_stop_acknowledging
 from kingbus_node.source.reader import HEARTBEAT, SourceReader
 from kingbus_node.source.status import SourceState, SourceStatus
-from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
+from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_source_variables, utc_offset
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
@@ -169,7 +165,7 @@ class SourcePoll:
         state, identity = self._log.state, at_login.identity
         self._unchecked += 1
         with self._connect(current) as connection:
-            is_same = server_identity(connection) == identity
+            is_same = read_identity(connection).key == identity
             try:
                 info = check_and_register(
                     connection, self._settings, self._replica, HEARTBEAT, state.flavor, register=False
@@ -184,12 +180,12 @@ class SourcePoll:
             step = self._watch.observe(_sighting(connection, info, current, state))
             if not is_same:
                 self._findings = _Findings(current.connections, overdue_since=self._watch.overdue_since)
-                if step is Step.FOLLOW:
+                if step is AddressDecision.FOLLOW:
                     logger.warning("%s now leads to %s instead of %s", current.endpoint, info.identity, identity)
                     reader.reconnect(to=info.identity)
-                return _LOOK_AGAIN_AFTER if step is Step.LOOK_AGAIN else INTERVAL
-            semi_sync = read_semi_sync(connection)
-            missing = 0 if at_login.semi_sync else semi_sync.shortfall
+                return _LOOK_AGAIN_AFTER if step is AddressDecision.LOOK_AGAIN else INTERVAL
+            semi_sync = _semi_sync(connection, info)
+            missing = 0 if at_login.semi_sync else max(0, semi_sync.needed - semi_sync.clients)
             self._findings = _Findings(
                 current.connections, acknowledgers_missing=missing, has_semi_sync=semi_sync.needed > 0
             )
@@ -199,7 +195,7 @@ class SourcePoll:
             self._store_gtid_mode(reader, at_login, info.gtid_mode)
             variables = self._read_variables(connection, listing)
             # While commits wait, MariaDB may block the question, and keep the session even after it is closed.
-            may_block = info.flavor is Flavor.MARIADB and semi_sync.commits_wait and not at_login.semi_sync
+            may_block = info.dialect.blocks_binlog_queries and semi_sync.waiting > 0 and not at_login.semi_sync
             if not may_block and _was_reset(connection, current):
                 logger.warning("the source's binlog ends before %s %s", current.file, current.position)
                 reader.reconnect()
@@ -249,7 +245,7 @@ class SourcePoll:
     def _read_variables(self, connection: ServerConnection, listing: Listing) -> SourceVariables:
         if self._detector.has_changed(listing) or self._latest is None:
             self._latest = None  # so that a failed read is repeated
-            self._latest = read_variables(connection, listing)
+            self._latest = read_source_variables(connection, listing)
             return self._latest
         # Daylight saving time changes the offset without changing any variable of MariaDB.
         return replace(self._latest, utc_offset=utc_offset(connection))
@@ -277,26 +273,37 @@ class SourcePoll:
             self._propose(change, time.monotonic() + _TIMEOUT)
 
 
+def _semi_sync(connection: ServerConnection, info: SourceInfo) -> SemiSync:
+    """Observe the source's semi-sync. A Kingbus cluster, or a server that cannot show it, never waits."""
+    if info.clusters:
+        return SemiSync()
+    try:
+        return read_semi_sync(connection)
+    except QueryError as error:
+        logger.debug("source %s: cannot read its semi-sync state: %s", connection.endpoint, error)
+        return SemiSync()
+
+
 def _sighting(connection: ServerConnection, info: SourceInfo, current: SourceStatus, state: LogState) -> Sighting:
     """Describe the server `info`. `current` and `state` were read before it was asked."""
-    is_writable = not info.clusters and connection.query("SELECT @@GLOBAL.read_only")[0][0] in ("0", "OFF")
+    is_writable = not info.clusters and read_variable(connection, "read_only") in ("0", "OFF")
     log_gtids = state.executed
     return Sighting(
         time=time.monotonic(),
         identity=info.identity,
         is_primary=is_writable and not info.replicates,
-        executed=info.executed,
-        has_log=log_gtids is None or not missing_gtids(log_gtids, info),
+        executed=info.gtids.executed,
+        has_log=not compare(info.gtids, log_gtids).missing(),
         dump_identity=str(current.identity),
         dump_is_idle=current.lag_seconds == 0,
-        log_gtids=log_gtids | unlogged_gtids(state) if isinstance(log_gtids, GtidSet) else log_gtids,
+        log_gtids=None if log_gtids is None else log_gtids.union(state.unlogged),
     )
 
 
 def _was_reset(connection: ServerConnection, earlier: SourceStatus) -> bool:
     """Return whether the source's binlog ends before what it has sent. Its dump only waits then, with heartbeats."""
     try:
-        end = binlog_end(connection)
+        end = read_binlog_end(connection)
     except (QueryError, Refused):  # without REPLICATION CLIENT, the dump fails once the source has written enough
         return False
     return not end.reaches(FilePosition(earlier.file or "", earlier.position or 0))

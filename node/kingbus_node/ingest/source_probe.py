@@ -24,14 +24,20 @@ from functools import partial
 from typing import Final, TypeVar
 
 from kingbus_node.binlog.constants import FIRST_POSITION
-from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.source.checks import clock_offset_of, gtid_position
-from kingbus_node.source.history import binlog_end, check_identity
+from kingbus_node.dbserver.facts.binlog_files import (
+    read_binlog_end,
+    read_binlog_files,
+    read_gtid_position,
+    read_gtid_purged,
+)
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.negotiation import read_clock_offset
+from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
 from kingbus_node.store.metadata import ForgottenDomain
@@ -82,7 +88,7 @@ class SourceProbe:
         dump, status = tracker.connection, tracker.snapshot()
         if dump is None or dump.number != status.connections:
             return None
-        end = self._query(status, binlog_end, seconds)
+        end = self._query(status, read_binlog_end, seconds)
         if end is None:
             return None
         received: FilePosition | None = None
@@ -120,7 +126,7 @@ class SourceProbe:
 
     def clock(self, seconds: float) -> float | None:
         """Return the source's current time in Unix seconds, or None if it does not respond."""
-        offset = self._query(self._tracker.snapshot(), clock_offset_of, seconds)
+        offset = self._query(self._tracker.snapshot(), read_clock_offset, seconds)
         if offset is None:
             return None
         self._tracker.clock_offset = offset
@@ -135,16 +141,12 @@ class SourceProbe:
         return self._query_mysql_unlogged(status, deadline)
 
     def _query_mysql_unlogged(self, status: SourceStatus, deadline: float) -> str | None:
-        purged = self._query(status, gtid_purged, deadline - time.monotonic())
+        purged = self._query(status, read_gtid_purged, deadline - time.monotonic())
         if purged is None:
             return None
-        if self._not_in_log(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
+        if purged.beyond(self._log.state.executed) and self.source_catch_up_index(deadline - time.monotonic()) is None:
             return None  # some of them may still arrive
-        return str(self._not_in_log(purged))
-
-    def _not_in_log(self, gtids: GtidSet) -> GtidSet:
-        executed = self._log.state.executed
-        return gtids - executed if isinstance(executed, GtidSet) else gtids
+        return str(purged.beyond(self._log.state.executed))
 
     def _query(self, status: SourceStatus, query: Callable[[ServerConnection], T], seconds: float) -> T | None:
         """Run `query` on the source. Returns None if the reader is not connected, or on an error or timeout."""
@@ -190,25 +192,21 @@ class SourceProbe:
         self._interrupter.close()
 
 
-def gtid_purged(connection: ServerConnection) -> GtidSet:
-    return GtidSet.parse(connection.query("SELECT @@GLOBAL.gtid_purged")[0][0] or "")
-
-
 def _missing_domains(state: LogState, connection: ServerConnection) -> dict[str, ForgottenDomain]:
     """Return the forgotten domains, plus the MariaDB domains that the log has and the source now lacks. None is
     removed, except by `source.metadata_changes`: a replica that may omit a domain may also do so after a switch.
     """
     missing = dict(state.metadata.forgotten_domains)
     known = {domain.last_gtid for domain in missing.values()}
-    source_gtids = MariadbState.parse(connection.query("SELECT @@GLOBAL.gtid_binlog_state")[0][0] or "")
-    log_gtids = state.executed.position() if isinstance(state.executed, MariadbState) else {}
+    source_gtids = MariadbState.expect(read_gtids(connection).executed)
+    log_gtids = MariadbState.expect(state.executed).position()
     lost = {domain: gtid for domain, gtid in log_gtids.items() if source_gtids.newest(domain) is None}
     new = [gtid for gtid in lost.values() if str(gtid) not in known]
     if new:
         # The source has written nothing in these domains since its oldest file. If that file starts with an empty
         # position, it is the log's first file from this source.
-        files = connection.query("SHOW BINARY LOGS")
-        oldest = gtid_position(connection, str(files[0][0]), FIRST_POSITION) if files else None
+        files = read_binlog_files(connection)
+        oldest = read_gtid_position(connection, files[0].file, FIRST_POSITION) if files else None
         since = () if oldest is None else (gtid for gtid in oldest.position().values() if gtid.domain not in lost)
         position, file = ",".join(map(str, since)), state.metadata.source.since_file
         abandoned = MariadbState.parse(state.metadata.settings.accept_missing)

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.filtered_replicas import find_filtered
 from kingbus_node.cluster.forwarding import outcome_unknown
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
@@ -32,12 +32,10 @@ from kingbus_node.raft.errors import (
 )
 from kingbus_node.retention.controller import PurgeUnfinishedError
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, ReplicaIdentity
 from kingbus_node.source.errors import OwnReplica
 from kingbus_node.source.gtid_gaps import deleted_domains
-from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.source.resume import refuse_other_server
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
@@ -187,7 +185,7 @@ class SourceSwitcher:
         state = self._log.state
         wanted = self._settings_after(changes)
         replica = ReplicaIdentity(wanted.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
-        deleted, unlogged = deleted_domains(self._log), unlogged_gtids(state)
+        deleted, unlogged = deleted_domains(self._log), state.unlogged
         started = progressed = time.monotonic()
         before = ""
         while True:
@@ -225,7 +223,7 @@ class SourceSwitcher:
                 return result
             now = time.monotonic()
             if now - progressed >= STALL_TIMEOUT or now - started >= CATCH_UP_TIMEOUT:
-                if gtid := check_gtid_reuse(self._log, wanted, replica, result):
+                if gtid := check_gtid_reuse(self._log, wanted, result):
                     raise CommandRejected(
                         f"{result.endpoint} lacks {result.missing}, and has reused {gtid} for a different transaction: "
                         "it was written to after a restore, so the missing transactions cannot be replayed to it. "
@@ -246,10 +244,10 @@ class SourceSwitcher:
         """Refuse a MariaDB server that seems to replicate from this node. MariaDB does not reveal its source to this
         account, and a matching server_id is no proof, because any client can choose one.
         """
-        if result.info.flavor is Flavor.MYSQL or not result.info.replicates:  # source/checks.py checks MySQL
+        if result.info.dialect.has_server_uuid or not result.info.replicates:  # source/checks.py checks by UUID
             return
         for reader in self._replicas():
-            if reader.server_id == result.info.server_id:
+            if reader.server_id == result.info.server.server_id:
                 raise CommandRejected(
                     f"{result.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "
                     f"with the same server_id {reader.server_id}, run `kingbus replicas kill {reader.identity}`, "

@@ -8,8 +8,9 @@ from collections.abc import Callable
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.facts.binlog_files import read_gtid_purged
 from kingbus_node.ingest.source_poll import INTERVAL, Change
-from kingbus_node.ingest.source_probe import SourceProbe, gtid_purged
+from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.imports import Checkpoint, unlogged_changes
 from kingbus_node.store.metadata import Changes, Metadata
@@ -33,10 +34,10 @@ class UnloggedRecorder:
     def poll(self, connection: ServerConnection) -> None:
         """Look for a change on a MySQL source, and record it. Raises ServerError."""
         state = self._log.state
-        if not isinstance(state.executed, GtidSet):
-            return
         now = _checkpoint(state, time.time())
-        if unlogged_changes(state, gtid_purged(connection) - now.executed, now):
+        if state.executed is None or (purged := read_gtid_purged(connection)) is None:
+            return
+        if unlogged_changes(state, purged - now.executed, now):
             self.record(INTERVAL / 2)  # which rules out GTIDs that are only on their way
         else:
             self._unchanged = now

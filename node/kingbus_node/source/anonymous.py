@@ -9,7 +9,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.source.checks import escaped
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_files, read_listed_events
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.metadata import Metadata
 
@@ -48,12 +48,12 @@ def has_anonymous_after(connection: ServerConnection, end: FilePosition) -> bool
     """
     names: list[str] = []
     with contextlib.suppress(QueryError, Refused):  # the account may lack the privilege
-        names = [str(row[0]) for row in connection.query("SHOW BINARY LOGS")]
+        names = [file.file for file in read_binlog_files(connection)]
     for name in names:
         if name == end.file or FilePosition(name, 0).reaches(end):
-            offset = f" FROM {end.offset}" if name == end.file else ""
+            offset = end.offset if name == end.file else None
             with contextlib.suppress(QueryError, Refused):  # or there may be no event after that position
-                events = connection.query(f"SHOW BINLOG EVENTS IN '{escaped(name)}'{offset} LIMIT 4")
-                if any(row[2] == "Anonymous_Gtid" for row in events):
+                events = read_listed_events(connection, name, 4, offset)
+                if any(event.type == "Anonymous_Gtid" for event in events):
                     return True
     return False

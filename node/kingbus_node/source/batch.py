@@ -38,6 +38,7 @@ from kingbus_node.binlog.constants import (
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import GtidList, Heartbeat, PreviousGtids, Rotate
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
+from kingbus_node.binlog.format_event import FORMAT_CREATED, LOG_POS, is_same_format
 from kingbus_node.binlog.groups import Groups, MysqlGroups
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
@@ -49,9 +50,8 @@ from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.entry_builder import Batch, EntryBuilder, FrameEvents, IngestCounters, PendingEntry
 from kingbus_node.source.errors import Diverged, UnexpectedFile
 from kingbus_node.source.gtid_reuse import duplicate_error, reappeared_error
-from kingbus_node.source.history import FORMAT_CREATED, LOG_POS, is_same_format
 from kingbus_node.source.names import comes_after, served_name
-from kingbus_node.source.resume import Plan
+from kingbus_node.source.resume import DumpPlan
 from kingbus_node.source.scalar import ScalarParser
 from kingbus_node.store.entry import MAX_NAME, WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.readable import ReadableLog
@@ -96,7 +96,7 @@ class Batcher:
         self,
         framer: Framer,
         info: SourceInfo,
-        plan: Plan,
+        plan: DumpPlan,
         log: ReadableLog,
         counters: IngestCounters,
         target: int,

@@ -14,8 +14,11 @@ from typing import Final, NamedTuple
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
+from kingbus_node.dbserver.dialect import new_variable
 from kingbus_node.dbserver.errors import Refused, ServerError
-from kingbus_node.source.history import check_identity
+from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
+from kingbus_node.dbserver.facts.variables import read_status, read_variable
+from kingbus_node.dbserver.same_server import check_identity
 
 logger = logging.getLogger(__name__)
 
@@ -24,15 +27,7 @@ STALLED_AFTER: Final = 3.0
 _INTERVAL: Final = 1.0
 _AFTER_REFUSAL: Final = 30.0  # failed logins can lock an account
 _TIMEOUT: Final = 3.0
-_STATUS: Final = (
-    "SHOW GLOBAL STATUS WHERE Variable_name = 'Threads_connected' OR Variable_name IN ("
-    + ", ".join(
-        f"'Rpl_semi_sync_{word}_{name}'"
-        for word in ("source", "master")
-        for name in ("wait_sessions", "yes_tx", "no_tx", "clients")
-    )
-    + ")"
-)
+_STATUS: Final = ("threads_connected", *(SEMI_SYNC + name for name in ("wait_sessions", "yes_tx", "no_tx", "clients")))
 
 
 class Target(NamedTuple):
@@ -95,8 +90,7 @@ class CommitMonitor:
             if identity is not None:
                 check_identity(self._connection, identity)
             self._identity = identity
-        rows = self._connection.query(_STATUS)
-        status = {str(name).lower().replace("master", "source"): int(value or 0) for name, value in rows}
+        status = {new_variable(name): int(value or 0) for name, value in read_status(self._connection, _STATUS).items()}
         if "threads_connected" not in status:
             raise ServerError("the source reports no status variables")
         if (replicas := status.get("rpl_semi_sync_source_clients")) != self._replicas:
@@ -106,7 +100,7 @@ class CommitMonitor:
             self._record(None)
             return
         self._record((status["rpl_semi_sync_source_yes_tx"], status["rpl_semi_sync_source_no_tx"]))
-        limit = int(self._connection.query("SELECT @@GLOBAL.max_connections")[0][0] or 0)
+        limit = int(read_variable(self._connection, "max_connections") or 0)
         if status["threads_connected"] > limit:
             self._disconnect()  # the one connection reserved for administrators is needed to end the wait
 

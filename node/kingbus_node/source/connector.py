@@ -11,33 +11,26 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.facts.identity import STRIDE
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end, read_gtid_position
+from kingbus_node.dbserver.facts.identity import STRIDE, read_identity
 from kingbus_node.source.anonymous import has_anonymous_after
-from kingbus_node.source.checks import (
-    ReplicaIdentity,
-    SourceInfo,
-    check_and_register,
-    gtid_position,
-    refusing_bad_replies,
-    start_dump,
-)
+from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, refusing_bad_replies
 from kingbus_node.source.dump import DumpContext, OpenedDump
 from kingbus_node.source.errors import OtherServer
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_reuse import refuse_reused_gtid
-from kingbus_node.source.history import binlog_end, server_identity
 from kingbus_node.source.metadata import source_identity, source_metadata
 from kingbus_node.source.metadata_changes import metadata_changes
 from kingbus_node.source.other_replicas import settle_semi_sync
 from kingbus_node.source.refusals import ANONYMOUS_WHILE_ON
-from kingbus_node.source.resume import Plan, make_plan, plan_by_position
+from kingbus_node.source.resume import DumpPlan, make_plan, plan_by_position
 from kingbus_node.source.settings import Switch
-from kingbus_node.source.variables import list_globals, read_variables
+from kingbus_node.source.variables import list_globals, read_source_variables
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.util.addresses import Address
@@ -83,14 +76,14 @@ class Connector:
         """Request a dump. The log must have no open transaction and no uncommitted entry. Raises ServerError."""
         context, settings, log, interrupter = self._context, self._settings, self._log, self._context.interrupter
         with closing(ServerConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track)) as connection:
-            if (wanted := next(self._wanted, None)) and wanted != server_identity(connection):
+            if (wanted := next(self._wanted, None)) and wanted != read_identity(connection).key:
                 raise OtherServer(f"{endpoint} did not lead to {wanted}")
             self._wanted = iter(())
-            replica = self._replica_identity(connection.dialect.flavor)
+            replica = self._replica_identity(connection.dialect)
             info = check_and_register(connection, settings, replica, context.heartbeat, log.state.flavor)
             switch = None if self._switch is None or self._switch.is_committed(log.state.metadata) else self._switch
             same = source_identity(log.state) == info.identity and switch is None
-            extra = ExtraDumps(endpoint, settings, self._replica_identity(info.flavor), info.flavor, interrupter)
+            extra = ExtraDumps(endpoint, settings, interrupter)
             if not same:
                 info = with_purged(connection, info, extra)
             context.status.record_source(info)
@@ -110,22 +103,22 @@ class Connector:
                 Metadata.source.name in changes or variables != stored_variables(state.metadata)
             ):
                 changes |= variables.to_metadata(info.identity)
-            link = start_dump(connection, plan.command, plan.connect_state, context.wakeup)
+            link = connection.start_dump(plan.command, context.wakeup, plan.connect_state)
             return OpenedDump(link, info, plan, changes)
 
-    def _plan(self, connection: ServerConnection, info: SourceInfo, server_id: int, switch: Switch | None) -> Plan:
+    def _plan(self, connection: ServerConnection, info: SourceInfo, server_id: int, switch: Switch | None) -> DumpPlan:
         """Plan the dump by GTID if that cannot miss a transaction, and else by position."""
         log, state, start = self._log, self._log.state, self._settings.start
         file_is_gone = self._purged_file == (info.identity, state.file_id)
         reset_log = switch is not None and switch.reset_log
         self.by_position = info.gtid_mode != GTIDS_ON or (state.metadata.by_position and not reset_log)
         if not self.by_position:
-            position = partial(gtid_position, connection)
+            position = partial(read_gtid_position, connection)
             plan = make_plan(
                 log, info, server_id, start, file_is_gone=file_is_gone, gtid_position=position, switch=switch
             )
             if (
-                info.flavor is Flavor.MYSQL
+                info.dialect.has_gtid_mode
                 and plan.last_file is not None
                 and plan.position is None
                 and source_identity(state) == info.identity
@@ -157,18 +150,18 @@ class Connector:
             return None
         variables = None
         try:
-            variables = read_variables(connection, list_globals(connection))
+            variables = read_source_variables(connection, list_globals(connection))
         except (QueryError, Refused) as error:
             logger.warning("source %s: cannot read its variables: %s", connection.endpoint, error)
         self._skip_variables = False
         return variables
 
-    def _replica_identity(self, flavor: Flavor) -> ReplicaIdentity:
+    def _replica_identity(self, dialect: Dialect) -> ReplicaIdentity:
         """Return the replica identity to present to the source.
         MariaDB first ends any dump with the same server_id, and blocks logins until it has ended. A hung leader or a
         half-open connection could block them for a long time, so each MariaDB connection uses a new server_id.
         """
-        if flavor is Flavor.MYSQL:
+        if dialect.has_server_uuid:
             return self._replica
         server_id = self._replica.server_id + STRIDE * random.randrange(1, _STRIDES)
         return replace(self._replica, server_id=server_id % _IDS or STRIDE)
@@ -176,6 +169,6 @@ class Connector:
 
 def _binlog_end(connection: ServerConnection) -> FilePosition:
     try:
-        return binlog_end(connection)
+        return read_binlog_end(connection)
     except (QueryError, Refused) as error:
         raise Refused(f"source.start: current needs REPLICATION CLIENT on a source without GTIDs: {error}") from error

@@ -13,12 +13,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, NoReturn
 
-from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.client.connection import Interrupter
 from kingbus_node.dbserver.client.framing import Buffers, Framer
 from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.comparison.base import LogGtids
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, DumpError, Stopped, StreamError
+from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.source.acknowledger import Acknowledger
 from kingbus_node.source.anonymous import AnonymousMarker
 from kingbus_node.source.batch import Batcher
@@ -26,11 +27,10 @@ from kingbus_node.source.checks import (
     SourceInfo,
 )
 from kingbus_node.source.errors import Diverged
-from kingbus_node.source.gtid_gaps import describe_purged
 from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.proposal_queue import ProposalQueue, Proposer
 from kingbus_node.source.refusals import classify
-from kingbus_node.source.resume import Plan
+from kingbus_node.source.resume import DumpPlan
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.source.status import StatusTracker
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
@@ -79,11 +79,11 @@ class OpenedDump(NamedTuple):
 
     link: DumpSocket
     info: SourceInfo
-    plan: Plan
+    plan: DumpPlan
     changes: dict[str, Json]
 
 
-class Dump:
+class IngestDump:
     """Reads one dump into the log, in the reader's thread."""
 
     def __init__(self, context: DumpContext, opened: OpenedDump, rechecked: str = "") -> None:
@@ -91,6 +91,7 @@ class Dump:
         self._context = context
         self._status = status = context.status
         self._link, self._info, self._plan, self._changes = opened
+        self._may_be_anonymous = self._info.dialect.has_gtid_mode
         self._framer = Framer(semi_sync=self._info.semi_sync, buffers=context.buffers)
         self._batcher = Batcher(
             self._framer, self._info, self._plan, context.log, status.counters, context.entry_bytes, rechecked
@@ -195,7 +196,7 @@ class Dump:
         batch = self._batcher.collect(everything=everything)
         if not batch.entries and not (self._changes and self._batcher.has_confirmed):
             return
-        if self._info.flavor is Flavor.MYSQL:  # an entry that this adds can only delay an acknowledgement
+        if self._may_be_anonymous:  # an entry that this adds can only delay an acknowledgement
             batch.entries = list(self._marker.mark(batch.entries))
             self._batcher.expect_anonymous(self._marker.is_anonymous)
         if self._changes:
@@ -252,8 +253,8 @@ def receive_available(link: DumpSocket, framer: Framer) -> int:
     return total
 
 
-def _describe_purged_gap(state: LogState, info: SourceInfo, plan: Plan) -> str:
+def _describe_purged_gap(state: LogState, info: SourceInfo, plan: DumpPlan) -> str:
     log_gtids = state.executed if state.file is not None else plan.base
-    if not isinstance(info.purged, MariadbState):
-        return ""
-    return describe_purged(log_gtids if isinstance(log_gtids, MariadbState) else MariadbState(), info.purged)
+    # The source refuses a dump only for its purged files, whatever else is missing from its binlogs.
+    gtids = ServerGtids(info.gtids.executed, purged=info.gtids.purged)
+    return compare(gtids, LogGtids(log_gtids, state.unlogged)).describe_purged()

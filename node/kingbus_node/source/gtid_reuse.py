@@ -17,26 +17,26 @@ from __future__ import annotations
 
 import itertools
 import logging
-import uuid
+import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final, cast
 
-from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, EventType
+from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import EventHeader, Gtid, MariadbGtidEvent, gtid_text
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
-from kingbus_node.dbserver.client import requests
+from kingbus_node.dbserver.client.short_dump import TIMEOUT
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import ServerError, Stopped
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged
 from kingbus_node.source.extra_dump import ExtraDumps
-from kingbus_node.source.gtid_gaps import connect_state_for, domains_behind
+from kingbus_node.source.gtid_gaps import connect_state_for
 from kingbus_node.store.readable import ReadableLog, data_entries
-from kingbus_node.wire.commands import DumpFlag
 
 logger = logging.getLogger(__name__)
 
@@ -58,8 +58,7 @@ class _Transaction:
 @dataclass(frozen=True, slots=True)
 class _DumpRequest:
     gtid: str
-    command: bytes
-    connect_state: str | None = None
+    skipped: ExecutedSet  # the GTIDs after which the dump starts
 
 
 def refuse_reused_gtid(log: ReadableLog, head: bytes, info: SourceInfo, dumps: ExtraDumps) -> None:
@@ -68,7 +67,7 @@ def refuse_reused_gtid(log: ReadableLog, head: bytes, info: SourceInfo, dumps: E
     """
     has_checksum = format_checksum(head) is ChecksumAlgorithm.CRC32
     known, before = _newest_transaction(log, has_checksum)
-    request = None if known is None else _dump_request(known.gtid, before, info, log, dumps.replica.server_id)
+    request = None if known is None else _dump_request(known.gtid, before, info, log)
     if known is None or request is None:
         return
     try:
@@ -101,9 +100,7 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, dumps: ExtraDumps) -> s
         for event in reversed(events):
             parsed = _parse(event, has_checksum) if event[4] in _GTID_EVENTS else None
             # Without a request, the newest common transaction is older.
-            if isinstance(parsed, Gtid) and (
-                request := _dump_request(parsed, None, info, log, dumps.replica.server_id)
-            ):
+            if isinstance(parsed, Gtid) and (request := _mysql_request(parsed, info)):
                 known = _Transaction(parsed, parsed.original_commit_timestamp)
                 return "" if _matches_source(known, request, dumps) else request.gtid
     return ""
@@ -113,8 +110,7 @@ def _first_missing_index(log: ReadableLog, info: SourceInfo) -> int:
     low, high = log.first_index, log.state.index
     while low < high:
         middle = (low + high) // 2
-        log_gtids = log.state_at(middle).executed
-        if isinstance(log_gtids, GtidSet) and isinstance(info.executed, GtidSet) and log_gtids - info.executed:
+        if compare(info.gtids, log.state_at(middle).executed).unapplied():
             high = middle
         else:
             low = middle + 1
@@ -161,51 +157,53 @@ def _events_newest_first(log: ReadableLog) -> Iterator[memoryview]:
 
 
 def _dump_request(
-    newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog, server_id: int
+    newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog
 ) -> _DumpRequest | None:
     """Build a dump request that fetches transaction `newest`; None if the source lacks it or it cannot be compared."""
-    source_gtids, log_gtids = info.executed, log.state.executed
-    flags = int(DumpFlag.NON_BLOCK)
     if isinstance(newest, Gtid):
-        assert isinstance(source_gtids, GtidSet)
-        assert isinstance(info.purged, GtidSet)
-        single = GtidSet()
-        if newest.number:
-            single.add(newest.uuid, newest.number, newest.tag)
-        if not newest.original_commit_timestamp or not (source_gtids - info.purged).overlaps(single):
-            return None
-        return _DumpRequest(
-            str(single),
-            requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (source_gtids - single).encode()),
-        )
-    assert isinstance(source_gtids, MariadbState)
-    assert isinstance(log_gtids, MariadbState)
-    assert isinstance(info.purged, MariadbState)
-    wanted, position = newest.gtid, MariadbState.parse(connect_state_for(info, log_gtids)).position()
+        return _mysql_request(newest, info)
+    return _mariadb_request(newest.gtid, before, info, MariadbState.expect(log.state.executed))
+
+
+def _mysql_request(wanted: Gtid, info: SourceInfo) -> _DumpRequest | None:
+    source_gtids, single = GtidSet.expect(info.gtids.executed), GtidSet()
+    if wanted.number:
+        single.add(wanted.uuid, wanted.number, wanted.tag)
+    if not wanted.original_commit_timestamp or not source_gtids.beyond(info.gtids.purged).overlaps(single):
+        return None
+    return _DumpRequest(str(single), source_gtids - single)
+
+
+def _mariadb_request(
+    wanted: MariadbGtid, before: MariadbGtid | None, info: SourceInfo, log_gtids: MariadbState
+) -> _DumpRequest | None:
+    source_gtids, server_id = MariadbState.expect(info.gtids.executed), info.server.server_id
     if not source_gtids.has(wanted):
         # The source applied it as a replica without logging it. Its own transactions are older, unless its binlogs were
         # reset and it counts from 1 again.
-        own = source_gtids.last_sequence(wanted.domain, info.server_id)
+        own = source_gtids.last_sequence(wanted.domain, server_id)
         if own is None or own > wanted.sequence:
             return None
-        wanted = MariadbGtid(wanted.domain, info.server_id, own)
+        wanted = MariadbGtid(wanted.domain, server_id, own)
         before = wanted._replace(sequence=own - 1)
-    if before is None or info.purged.has(wanted):
+    if before is None or MariadbState.expect(info.gtids.purged).has(wanted):
         return None
-    position[before.domain] = before
-    state = ",".join(str(gtid) for gtid in position.values() if gtid.sequence)
-    return _DumpRequest(str(wanted), requests.binlog_dump("", FIRST_POSITION, flags, server_id), state)
+    position = connect_state_for(info.gtids, log_gtids).position() | {before.domain: before}
+    return _DumpRequest(str(wanted), MariadbState(gtid for gtid in position.values() if gtid.sequence))
 
 
 def _matches_source(known: _Transaction, request: _DumpRequest, dumps: ExtraDumps) -> bool:
     """Return whether the source's transaction has the commit time of `known`, or does not arrive in time."""
-    with dumps.read(request.command, request.connect_state) as events:
-        for event, has_checksum in events:
+    deadline = time.monotonic() + TIMEOUT
+    with dumps.open(request.skipped) as dump:
+        for event, has_checksum in dump.events():
             if event[4] in _GTID_EVENTS and gtid_text(event, has_checksum) == request.gtid:
                 theirs = _parse(event, has_checksum)
                 if isinstance(theirs, Gtid):
                     return abs(theirs.original_commit_timestamp - known.committed) < _MAX_CLOCK_SKEW
                 return theirs.header.timestamp <= known.committed
+            if time.monotonic() > deadline:
+                break
     return True
 
 
@@ -250,26 +248,22 @@ def find_reuse_risk(log_gtids: ExecutedSet, info: SourceInfo, deleted: Collectio
     domain, from its binlogs or gtid_slave_pos. A number below another server's is harmless, except that it permanently
     stops replicas with gtid_strict_mode. Replicas are assumed to have the same mode as the source.
     """
-    source_gtids = info.executed
-    if isinstance(log_gtids, GtidSet) and isinstance(source_gtids, GtidSet):
-        own = (log_gtids - source_gtids - info.committing).only(uuid.UUID(info.server_uuid).bytes)
+    comparison, server_id = compare(info.gtids, log_gtids), info.server.server_id
+    if isinstance(log_gtids, GtidSet):
+        own = comparison.lost_own_writes(info.server)
         return ReuseRisk(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None
-    assert isinstance(log_gtids, MariadbState)
-    assert isinstance(source_gtids, MariadbState)
-    numbered = [gtid for gtid in log_gtids if gtid.server == info.server_id]
-    if numbered and not source_gtids:
+    numbered = [gtid for gtid in log_gtids if gtid.server == server_id]
+    if numbered and not info.gtids.executed:
         # After a binlog reset it counts from 1, unless gtid_slave_pos was set since, which cannot be detected.
         return ReuseRisk(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{log_gtids}'")
-    highest: dict[int, MariadbGtid] = {}
-    for gtid in (*source_gtids, *info.applied):
-        highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda g: g.sequence)
-    unknown = {gtid.domain for gtid in domains_behind(log_gtids, info, deleted)}
+    highest = info.gtids.highest().position()
+    unknown = MariadbState.expect(comparison.missing(deleted_domains=deleted)).position()
     ranges = []
     for gtid in log_gtids:
         last = highest.get(gtid.domain)
         next_sequence = 1 if last is None else last.sequence + 1
         if (
-            (gtid.server == info.server_id or info.strict)
+            (gtid.server == server_id or info.strict)
             and gtid.sequence >= next_sequence
             and (last or gtid.domain in unknown)
         ):

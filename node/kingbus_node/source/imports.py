@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.metadata import Changes, ImportRecord, Metadata
 from kingbus_node.store.state import LogState
 
@@ -57,11 +56,11 @@ def import_recorded_by(changes: Metadata) -> Import | None:
 def unlogged_changes(state: LogState, unlogged: GtidSet, since: Checkpoint) -> Changes:
     """Return the metadata that records `unlogged` as the source's unlogged GTIDs; nothing if the log has it already."""
     metadata, history = state.metadata, state.metadata.reset_file
-    before = unlogged_gtids(state)
+    before = state.unlogged
     is_current = before == unlogged
     for last in imports_in(metadata)[-1:]:  # a source switch clears the current set, but not the record
-        if last.history == history and isinstance(state.executed, GtidSet):
-            before |= last.after - state.executed
+        if last.history == history and state.executed is not None:
+            before |= last.after.beyond(state.executed)
     if is_current and before == unlogged:
         return {}
     record = ImportRecord(str(before), str(unlogged), str(since.executed), since.at, history or None)

@@ -19,10 +19,10 @@ def source_metadata(info: SourceInfo, state: LogState, *, switched: bool = False
     log_gtids = str(state.executed or "") if info.flavor is Flavor.MARIADB and not reset_log else ""
     return Source(
         flavor=info.flavor.value,
-        version=info.version,
+        version=info.dialect.version_text,
         identity=info.identity,
-        server_id=info.server_id,
-        server_uuid=info.server_uuid,
+        server_id=info.server.server_id,
+        server_uuid=info.server.uuid,
         checksum=info.checksum.name,
         row_metadata=info.row_metadata,
         clusters=info.clusters,

@@ -7,11 +7,9 @@ import logging
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.source.checks import (
-    SourceInfo,
-)
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.metadata import source_identity, source_metadata
-from kingbus_node.source.resume import Plan
+from kingbus_node.source.resume import DumpPlan
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.metadata import Changes, ForgottenDomain, Metadata
 from kingbus_node.store.state import (
@@ -24,7 +22,7 @@ from kingbus_node.store.state import (
 logger = logging.getLogger(__name__)
 
 
-def metadata_changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | None) -> Changes:
+def metadata_changes(state: LogState, info: SourceInfo, plan: DumpPlan, switch: Switch | None) -> Changes:
     """Return the changes to the cluster metadata that describe this source."""
     metadata = state.metadata
     changes: Changes = {KEY_FLAVOR: info.flavor.value} if state.flavor is None else {}
@@ -62,16 +60,18 @@ def _still_forgotten(metadata: Metadata, info: SourceInfo) -> dict[str, Forgotte
     """Return the forgotten MariaDB domains that still apply after a source switch. The new source may have a domain
     that a forced switch abandoned. Replicas of the old source lack that domain, and must now receive it.
     """
-    has = info.executed.position() if isinstance(info.executed, MariadbState) else {}
+    if not metadata.forgotten_domains:
+        return {}
+    has = MariadbState.expect(info.gtids.executed).position()
     return {key: item for key, item in metadata.forgotten_domains.items() if not (item.abandoned and int(key) in has)}
 
 
 def _discarded_gtids(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
     """Return the GTIDs that log resets discarded and the source lacks. None for MariaDB, which needs no such record."""
-    if not isinstance(state.executed, GtidSet) or not isinstance(info.executed, GtidSet):
+    if not isinstance(state.executed, GtidSet):
         return None
     before = GtidSet.parse(state.metadata.discarded or "")
-    return str((before | state.executed if switch.reset_log else before) - info.executed)
+    return str((before | state.executed if switch.reset_log else before).beyond(info.gtids.executed))
 
 
 def _with_gap(state: LogState, base: ExecutedSet) -> dict[str, str]:

@@ -18,11 +18,9 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.errors import Cause, Disconnected, LoginRefused, Refused, ServerError, Stopped, StreamError
 from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
 from kingbus_node.source.batch import TARGET
-from kingbus_node.source.checks import (
-    ReplicaIdentity,
-)
+from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.connector import Connector
-from kingbus_node.source.dump import Dump, DumpContext
+from kingbus_node.source.dump import DumpContext, IngestDump
 from kingbus_node.source.errors import Diverged, OtherServer, PositionGone, UnexpectedFile
 from kingbus_node.source.live import Lender
 from kingbus_node.source.proposal_queue import Proposer
@@ -62,6 +60,7 @@ class SourceReader:
         consensus: Proposer,
         replica: ReplicaIdentity,
         *,
+        check_members: Callable[[], None],
         heartbeat: float = HEARTBEAT,
         entry_bytes: int = TARGET,
         on_end: Callable[[], None] = lambda: None,
@@ -69,18 +68,17 @@ class SourceReader:
         lend: Lender | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
         on_file: Callable[[], None] = lambda: None,
-        check_members: Callable[[], None] = lambda: None,
         all_marked: Callable[[Metadata], bool] = lambda _metadata: False,
     ) -> None:
         """Create the reader. Nothing runs before `start`, which may be called once.
 
         log: the log that `consensus` writes.
+        check_members: raises Refused unless all nodes support a source without GTIDs.
         entry_bytes: the target size of entries.
         switch: the source switch that `settings` come from, if the log has other settings.
         lend: hands the connection to the Raft loop once caught up (`live`). Without it, this thread does all reading.
         on_ack: called after each acknowledgement with the seconds since the source's commit.
         on_file: called in the thread whenever a dump starts, or reaches another file.
-        check_members: raises Refused unless all nodes support a source without GTIDs.
         all_marked: returns whether every dump of this cluster on the source is marked (`other_replicas`).
         on_end: called in the thread when it ends, after `stop` or when nothing more can be proposed.
 
@@ -173,7 +171,7 @@ class SourceReader:
             self._commit_pending()
             opened = self._connector.open(endpoint)
             with closing(opened.link):
-                Dump(self._context, opened, self._rechecked).run()
+                IngestDump(self._context, opened, self._rechecked).run()
         except PositionGone as error:
             logger.info("%s; resuming by GTID if the transactions have them", error)
             self._connector.record_purged_file()

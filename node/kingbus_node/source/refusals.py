@@ -11,8 +11,8 @@ from typing import Final
 
 from kingbus_node.dbserver.errors import Cause, Disconnected, DumpError, Refused, ServerError
 from kingbus_node.source.errors import Diverged, PositionGone
+from kingbus_node.wire.errors import ErrorCode
 
-FATAL_READING_BINLOG: Final = 1236
 ANONYMOUS_WHILE_ON: Final = (
     "the source has transactions without a GTID, which it does not send while gtid_mode is ON. Set it to "
     "ON_PERMISSIVE until the cluster has them, or see docs/operations.md, KingbusSourceRefused"
@@ -39,7 +39,7 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Server
             f"OFF_PERMISSIVE until the cluster has caught up. Source error: {error}",
             code=error.code,
         )
-    if error.code != FATAL_READING_BINLOG:
+    if error.code != ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG:
         return Refused(f"the source refuses to send its binlog: {error}", code=error.code)
     if by_position:
         if "Could not find first log file name" in text:

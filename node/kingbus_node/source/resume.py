@@ -13,7 +13,7 @@ a new transaction. In order of preference, a dump starts:
    resumes by GTID: the administrator vouches for the GTIDs, while file names, positions and identities may mislead (the
    old server may have been restored or reset, or a new one may have its server_id).
 3. *From the start*, if the log is empty: at the source's oldest file, its current state, a given GTID set, or the start
-   of a given file. Earlier transactions count as executed and purged (`Plan.base`).
+   of a given file. Earlier transactions count as executed and purged (`DumpPlan.base`).
 
 Where transactions lack GTIDs, or may, only the first and the last way exist (`plan_by_position`). The comparison in the
 first is then the only proof that the source still has the log's history.
@@ -27,40 +27,30 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
+from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.executed import ExecutedSet, executed_set
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON, FilePosition
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK, PACKET_HEADER, event_of
 from kingbus_node.dbserver.client import requests
-from kingbus_node.dbserver.dialect import version_number
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Cause, Refused
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged
-from kingbus_node.source.gtid_gaps import (
-    connect_state_for,
-    deleted_domains,
-    describe_purged,
-    missing_gtids,
-    purged_ends,
-    purged_position,
-    refuse_purged,
-    refuse_skipped_errant,
-)
+from kingbus_node.source.gtid_gaps import connect_state_for, deleted_domains, refuse_purged, refuse_skipped_errant
 from kingbus_node.source.gtid_reuse import find_reuse_risk, reappeared_error
-from kingbus_node.source.metadata import inherited_state, source_identity, unlogged_gtids
+from kingbus_node.source.metadata import inherited_state, source_identity
 from kingbus_node.source.names import next_file_names
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Flag
 from kingbus_node.store.readable import ReadableLog, data_entries
 from kingbus_node.store.state import CurrentFile, LogState
-from kingbus_node.wire.commands import DumpFlag
 
-_TAGS_SINCE: Final = (8, 3)
 _PURGED_FILES: Final = 100
 """The maximum number of file names to try when a MariaDB source has purged the log's last file."""
 _MAX_FILE_POSITION: Final = (1 << 32) - 1
@@ -97,7 +87,7 @@ class LastFile:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class DumpPlan:
     """A dump request, and what to expect from it.
 
     `command`: the encoded command. `connect_state`: MariaDB's @slave_connect_state; None for a dump by position.
@@ -118,6 +108,21 @@ class Plan:
     base: ExecutedSet | None = None
     base_in_file: bool = False
     forbidden: tuple[MariadbGtid, ...] | GtidSet = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Resumption:
+    """The circumstances in which a dump continues a log that is not empty."""
+
+    log: ReadableLog
+    info: SourceInfo
+    server_id: int
+    last_file: LastFile
+    same_source: bool  # it wrote the log's last file, and no switch is pending
+    by_position: bool  # and it may still have that file
+    accepted: ExecutedSet  # the log's GTIDs that a forced switch allows it to lack
+    accept_purged: bool
+    is_forced: bool
 
 
 def read_last_file(log: ReadableLog, *, max_position: float = math.inf) -> LastFile | None:
@@ -162,7 +167,7 @@ def make_plan(
     file_is_gone: bool,
     gtid_position: Callable[[str, int], MariadbState | None],
     switch: Switch | None = None,
-) -> Plan:
+) -> DumpPlan:
     """Choose the dump to request. Raises Refused if this source must not be read. The log must have no open transaction
     and no uncommitted entry.
 
@@ -174,52 +179,20 @@ def make_plan(
         return _first_plan(info, server_id, start)
     accepted = (log.state.metadata.settings if switch is None else switch.settings).accept_missing
     same = switch is None and source_identity(log.state) == info.identity
-    by_position = same and not file_is_gone
-    log_gtids, flags = log.state.executed, int(DumpFlag.MARIADB_ANNOTATE_ROWS)
-    forbidden: tuple[MariadbGtid, ...] = ()
-    if isinstance(log_gtids, MariadbState):
-        forbidden = tuple(inherited_state(log.state) if same else log_gtids)
-    if by_position and isinstance(log_gtids, MariadbState):
-        try:
-            confirmed = _is_confirmed(log_gtids, info, last_file.file, gtid_position)
-        except Diverged:
-            _refuse_missing(log, info, accepted)  # its message is more specific
-            raise
-        if confirmed:  # even if the source has deleted domains since
-            position = last_file.overlap.position
-            command = requests.binlog_dump(last_file.file.source_name, position, flags, server_id)
-            return Plan(command, None, last_file, position, skips=False, same_source=True, forbidden=forbidden)
-    _refuse_missing(log, info, accepted)
-    accept_purged = switch is not None and switch.accept_purged
-    if info.flavor is Flavor.MYSQL:
-        lacks = GtidSet.parse(accepted)
-        return _mysql_plan(log, info, server_id, last_file, same, by_position, lacks, accept_purged=accept_purged)
-    assert isinstance(log_gtids, MariadbState)
-    next_file = _next_file(log_gtids, last_file.file, gtid_position) if same else None
-    if next_file is not None:
-        command = requests.binlog_dump(next_file, FIRST_POSITION, flags, server_id)
-        return Plan(command, None, last_file, None, skips=False, same_source=True, forbidden=forbidden)
-    command = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
-    if same:
-        return Plan(
-            command,
-            connect_state_for(info, log_gtids),
-            last_file,
-            None,
-            skips=True,
-            same_source=True,
-            forbidden=forbidden,
-        )
-    purged = purged_position(log_gtids, info)
-    if not accept_purged:
-        refuse_purged(describe_purged(log_gtids, purged), log_gtids)
-    if switch is None or not switch.forced:
-        refuse_skipped_errant(log.state, info)
-    base = MariadbState(purged_ends(log_gtids, purged))
-    connect_state = connect_state_for(info, MariadbState([*log_gtids, *base]))
-    return Plan(
-        command, connect_state, last_file, None, skips=True, same_source=False, base=base or None, forbidden=forbidden
+    resumption = _Resumption(
+        log,
+        info,
+        server_id,
+        last_file,
+        same_source=same,
+        by_position=same and not file_is_gone,
+        accepted=executed_from_json(info.flavor, accepted),
+        accept_purged=switch is not None and switch.accept_purged,
+        is_forced=switch is not None and switch.forced,
     )
+    if isinstance(info.gtids.executed, GtidSet):
+        return _mysql_plan(resumption, info.gtids.executed)
+    return _mariadb_plan(resumption, info.gtids.executed, gtid_position)
 
 
 def plan_by_position(
@@ -231,7 +204,7 @@ def plan_by_position(
     file_is_gone: bool,
     binlog_end: Callable[[], FilePosition],
     reset_log: bool,
-) -> Plan:
+) -> DumpPlan:
     """Like `make_plan`, for a MySQL source or a log whose transactions may lack GTIDs. `binlog_end` asks the source."""
     last_file = None if reset_log else read_last_file(log, max_position=_MAX_FILE_POSITION)
     if last_file is None:
@@ -248,9 +221,9 @@ def plan_by_position(
             f"the source does not have {name}, in which the log ends. It has purged that file, or was reset or "
             "restored from a backup"
         )
-    assert isinstance(log.state.executed, GtidSet)  # the source is not asked to skip them, so they must not come again
-    command = requests.binlog_dump(name, position, _mysql_flags(info), server_id)
-    return Plan(command, None, last_file, position, skips=False, same_source=True, forbidden=log.state.executed.copy())
+    command = requests.binlog_dump(name, position, requests.replica_flags(info.dialect), server_id)
+    forbidden = GtidSet.expect(log.state.executed).copy()  # the source is not asked to skip them
+    return DumpPlan(command, None, last_file, position, skips=False, same_source=True, forbidden=forbidden)
 
 
 def refuse_other_server(state: LogState, info: SourceInfo) -> None:
@@ -264,76 +237,100 @@ def refuse_other_server(state: LogState, info: SourceInfo) -> None:
         )
 
 
-def _first_plan(info: SourceInfo, server_id: int, start: str) -> Plan:
-    source_gtids, purged = info.executed, info.purged
-    flags = _mysql_flags(info) if info.flavor is Flavor.MYSQL else int(DumpFlag.MARIADB_ANNOTATE_ROWS)
+def _first_plan(info: SourceInfo, server_id: int, start: str) -> DumpPlan:
+    flags = requests.replica_flags(info.dialect)
     # A file is read from its start, which tells the GTIDs before it and lets readers have all of it.
     place = FilePosition.match(start)
     first_file = requests.binlog_dump("" if place is None else place.file, FIRST_POSITION, flags, server_id)
-    base: ExecutedSet
-    try:
-        if start == "earliest" or place is not None:
-            base = executed_set(info.flavor)
-        elif start == "current":
-            base = source_gtids.copy()
-        else:
-            base = MariadbState.parse(start) if info.flavor is Flavor.MARIADB else GtidSet.parse(start)
-    except BinlogError:
-        raise Refused(f"source.start is {start!r}: expected a GTID set for {info.flavor}, like the source") from None
-    if start == "earliest" or place is not None or (isinstance(base, MariadbState) and not base):
-        return Plan(first_file, None, None, None, skips=False, same_source=True, base=purged, base_in_file=True)
-    if isinstance(base, MariadbState):
-        return Plan(first_file, str(base), None, None, skips=True, same_source=True, base=base)
-    assert isinstance(purged, GtidSet)
-    refuse_purged(purged - base, base)
-    command = requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, base.encode())
-    return Plan(command, None, None, None, skips=True, same_source=True, base=base)
+    if start != "earliest" and place is None:
+        try:
+            base = info.gtids.executed.copy() if start == "current" else executed_from_json(info.flavor, start)
+        except BinlogError:
+            raise Refused(
+                f"source.start is {start!r}: expected a GTID set for {info.flavor}, like the source"
+            ) from None
+        if isinstance(base, GtidSet):
+            refuse_purged(compare(info.gtids, base).describe_purged(), base)
+            command = requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, base.encode())
+            return DumpPlan(command, None, None, None, skips=True, same_source=True, base=base)
+        if base:
+            return DumpPlan(first_file, str(base), None, None, skips=True, same_source=True, base=base)
+    purged = info.gtids.purged or executed_set(info.flavor)
+    return DumpPlan(first_file, None, None, None, skips=False, same_source=True, base=purged, base_in_file=True)
 
 
-def _mysql_flags(info: SourceInfo) -> int:
-    old = version_number(info.version) < _TAGS_SINCE
-    return DumpFlag.MYSQL_HEARTBEAT_V2 | (DumpFlag.MYSQL_SKIP_TAGGED_GTIDS if old else 0)
+def _mysql_plan(resumption: _Resumption, source_gtids: GtidSet) -> DumpPlan:
+    state, info, last_file = resumption.log.state, resumption.info, resumption.last_file
+    log_gtids, purged = GtidSet.expect(state.executed), GtidSet.expect(info.gtids.purged)
+    _refuse_missing(resumption)
+    forbidden = GtidSet.expect(resumption.accepted) - purged
+    if forbidden.overlaps(source_gtids):
+        raise reappeared_error(forbidden & source_gtids)
 
+    def command(file: str, position: int, skipped: GtidSet) -> bytes:
+        flags = requests.replica_flags(info.dialect)
+        return requests.binlog_dump_gtid(file, position, flags, resumption.server_id, (skipped - forbidden).encode())
 
-def _mysql_plan(
-    log: ReadableLog,
-    info: SourceInfo,
-    server_id: int,
-    last_file: LastFile,
-    same: bool,
-    by_position: bool,
-    accepted: GtidSet,
-    *,
-    accept_purged: bool,
-) -> Plan:
-    log_gtids, purged, flags = log.state.executed, info.purged, _mysql_flags(info)
-    assert isinstance(log_gtids, GtidSet)
-    assert isinstance(purged, GtidSet)
-    assert isinstance(info.executed, GtidSet)
-    forbidden = accepted - purged
-    if forbidden.overlaps(info.executed):
-        raise reappeared_error(forbidden & info.executed)
-    if by_position:
+    plan = partial(
+        DumpPlan,
+        connect_state=None,
+        last_file=last_file,
+        skips=True,
+        same_source=resumption.same_source,
+        forbidden=forbidden,
+    )
+    if resumption.by_position:
         repeated = GtidSet()
         for delta in last_file.overlap.gtids:
             repeated.apply_delta(delta)
-        file, position = last_file.file.source_name, last_file.overlap.position
-        command = requests.binlog_dump_gtid(
-            file, position, flags, server_id, (log_gtids - repeated - forbidden).encode()
-        )
-        return Plan(command, None, last_file, position, skips=True, same_source=True, forbidden=forbidden)
-    missing = purged - log_gtids - unlogged_gtids(log.state)
-    if not accept_purged:
-        refuse_purged(missing, log_gtids)
-    command = requests.binlog_dump_gtid(
-        "", FIRST_POSITION, flags, server_id, ((log_gtids | purged) - forbidden).encode()
-    )
-    return Plan(command, None, last_file, None, skips=True, same_source=same, base=missing or None, forbidden=forbidden)
+        position = last_file.overlap.position
+        return plan(command(last_file.file.source_name, position, log_gtids - repeated), position=position)
+    comparison = compare(info.gtids, state)
+    if not resumption.accept_purged:
+        refuse_purged(comparison.describe_purged(), log_gtids)
+    return plan(command("", FIRST_POSITION, log_gtids | purged), position=None, base=comparison.purged() or None)
+
+
+def _mariadb_plan(
+    resumption: _Resumption, source_gtids: MariadbState, gtid_position: Callable[[str, int], MariadbState | None]
+) -> DumpPlan:
+    state, info, last_file = resumption.log.state, resumption.info, resumption.last_file
+    log_gtids, same = MariadbState.expect(state.executed), resumption.same_source
+    forbidden = tuple(inherited_state(state) if same else log_gtids)
+
+    def command(file: str, position: int) -> bytes:
+        return requests.binlog_dump(file, position, requests.replica_flags(info.dialect), resumption.server_id)
+
+    plan = partial(DumpPlan, last_file=last_file, same_source=same, forbidden=forbidden)
+    if resumption.by_position:
+        try:
+            confirmed = _is_confirmed(log_gtids, source_gtids, last_file.file, gtid_position)
+        except Diverged:
+            _refuse_missing(resumption)  # its message is more specific
+            raise
+        if confirmed:  # even if the source has deleted domains since
+            position = last_file.overlap.position
+            return plan(command(last_file.file.source_name, position), None, position=position, skips=False)
+    _refuse_missing(resumption)
+    base = MariadbState()
+    if same:
+        next_file = _next_file(log_gtids, last_file.file, gtid_position)
+        if next_file is not None:
+            return plan(command(next_file, FIRST_POSITION), None, position=None, skips=False)
+    else:
+        comparison = compare(info.gtids, state)
+        if not resumption.accept_purged:
+            refuse_purged(comparison.describe_purged(), log_gtids)
+        if not resumption.is_forced:
+            refuse_skipped_errant(state, info)
+        base = MariadbState.expect(comparison.purged())
+    connect_state = connect_state_for(info.gtids, MariadbState([*log_gtids, *base]))
+    return plan(command("", FIRST_POSITION), str(connect_state), position=None, skips=True, base=base or None)
 
 
 def _is_confirmed(
     log_gtids: MariadbState,
-    info: SourceInfo,
+    source_gtids: MariadbState,
     file: CurrentFile,
     gtid_position: Callable[[str, int], MariadbState | None],
 ) -> bool:
@@ -343,8 +340,6 @@ def _is_confirmed(
     if file.end_pos > _MAX_FILE_POSITION:
         return False
     at_end = gtid_position(file.source_name, file.end_pos)
-    source_gtids = info.executed
-    assert isinstance(source_gtids, MariadbState)
     known = _position_without_deleted(log_gtids, source_gtids)
     if at_end is not None and _position_without_deleted(at_end, source_gtids) == known and (known or not log_gtids):
         return True
@@ -379,13 +374,15 @@ def _next_file(
     return None
 
 
-def _refuse_missing(log: ReadableLog, info: SourceInfo, accepted: str) -> None:
+def _refuse_missing(resumption: _Resumption) -> None:
     """Raise Diverged if the source lacks more of the log than a forced switch allows, or would reuse its GTIDs."""
+    log, info = resumption.log, resumption.info
     log_gtids = log.state.executed
     if log_gtids is None:
         return
-    deleted = deleted_domains(log) if missing_gtids(log_gtids, info) else frozenset()
-    missing = missing_gtids(log_gtids, info, accepted, deleted)
+    comparison = compare(info.gtids, log_gtids)
+    deleted = deleted_domains(log) if comparison.missing() else frozenset()
+    missing = str(comparison.missing(deleted_domains=deleted).beyond(resumption.accepted))
     if missing:
         raise Diverged(
             f"the source lacks {missing}, which the log holds. It was reset, lost its newest transactions in a crash, "

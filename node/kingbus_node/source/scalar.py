@@ -76,7 +76,7 @@ class ScalarParser:
     """Parses small transactions event by event, which is faster than numpy for a few. Parsing changes no state."""
 
     def __init__(self, flavor: Flavor, forbidden: tuple[MariadbGtid, ...] | GtidSet, *, semi_sync: bool) -> None:
-        """`forbidden`: GTIDs that the log holds and that must not come again; see `resume.Plan`."""
+        """`forbidden`: GTIDs that the log holds and that must not come again; see `resume.DumpPlan`."""
         self._forbidden = forbidden if isinstance(forbidden, GtidSet) and forbidden else None
         self._forbidden_state = MariadbState(sorted(forbidden) if isinstance(forbidden, tuple) else ())
         self.anonymous = False

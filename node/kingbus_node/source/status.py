@@ -71,7 +71,7 @@ class SourceStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class Connection:
+class ActiveDump:
     """A dump that has reached a binlog file."""
 
     number: int
@@ -88,7 +88,7 @@ class _Health:
     error: str | None = None
     missing: str | None = None
     cause: Cause | None = None
-    connection: Connection | None = None  # while CONNECTED
+    connection: ActiveDump | None = None  # while CONNECTED
 
 
 class StatusTracker:
@@ -105,7 +105,7 @@ class StatusTracker:
         self.connections = 0
         self.info: SourceInfo | None = None
         self.clock_offset = 0.0
-        """See `checks.clock_offset_of`. Measured at login, and updated by later queries."""
+        """See `dbserver.negotiation.read_clock_offset`. Measured at login, and updated by later queries."""
         self.batcher: Batcher | None = None
         self.counters = IngestCounters()
         self._at_start = IngestCounters()  # the counters when the current dump started
@@ -116,7 +116,7 @@ class StatusTracker:
         self._async_since: float | None = None
 
     @property
-    def connection(self) -> Connection | None:
+    def connection(self) -> ActiveDump | None:
         """The current dump; None unless connected."""
         return self._health.connection
 
@@ -162,13 +162,13 @@ class StatusTracker:
         self.connections += 1
         self._failures.clear()
         self._health = _Health(
-            SourceState.CONNECTED, connection=Connection(self.connections, self.endpoint, info, batcher)
+            SourceState.CONNECTED, connection=ActiveDump(self.connections, self.endpoint, info, batcher)
         )
         self._on_file()
         logger.info(
             "source %s: connected to %s, %s, %s, semi-sync %s, reading %s from %d",
             self.endpoint,
-            f"{info.flavor} {info.version} ({info.identity})",
+            f"{info.flavor} {info.dialect.version_text} ({info.identity})",
             info.tls or "no TLS",
             info.compression or UNCOMPRESSED,
             "on" if self._uses_semi_sync(info) else "off",
@@ -203,7 +203,7 @@ class StatusTracker:
             missing=health.missing,
             cause=health.cause,
             endpoint=endpoint,
-            version=None if info is None else info.version,
+            version=None if info is None else info.dialect.version_text,
             identity=None if info is None else info.identity,
             tls=info.tls if info is not None and connected else None,
             compression=info.compression if info is not None and connected else None,

@@ -44,12 +44,12 @@ _PUBLIC: Final = frozenset(
 
 def list_globals(connection: ServerConnection) -> Listing:
     """Return SHOW GLOBAL VARIABLES. Raises ServerError."""
-    # A global sql_select_limit would cut the list short. `read_variables` needs the time zone.
+    # A global sql_select_limit would cut the list short. `read_source_variables` needs the time zone.
     connection.query("SET SESSION sql_select_limit = 18446744073709551615, SESSION time_zone = 'SYSTEM'")
     return _list(connection, "GLOBAL")
 
 
-def read_variables(connection: ServerConnection, listing: Listing) -> SourceVariables:
+def read_source_variables(connection: ServerConnection, listing: Listing) -> SourceVariables:
     """Return the source's variables as the log stores them. `listing`: from `list_globals`. Raises ServerError."""
     session_only = {name: text for name, text in _list(connection, "SESSION").items() if name not in listing}
     return SourceVariables(

@@ -16,10 +16,10 @@ from support.servers.switching import replica_keyword
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas
 from kingbus_node.demo.servers.instance import Options
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.other_replicas import enough_other_replicas
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 

@@ -62,7 +62,13 @@ class Ingest:
         node = start_single_member(log)
         values = SourceSettings.model_validate(self.settings | settings)
         reader = SourceReader(
-            values, log, node.leader_term(), ReplicaIdentity(4242, UUID), heartbeat=1.0, entry_bytes=self.entry_bytes
+            values,
+            log,
+            node.leader_term(),
+            ReplicaIdentity(4242, UUID),
+            check_members=lambda: None,
+            heartbeat=1.0,
+            entry_bytes=self.entry_bytes,
         )
         node.add_commit_listener(reader.committed)
         reader.start()

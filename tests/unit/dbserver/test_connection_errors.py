@@ -17,7 +17,7 @@ def test_only_a_failed_registration_mentions_the_replication_privilege() -> None
     client = Mock(
         server_version="8.4.2", execute=Mock(side_effect=pymysql.err.OperationalError(2013, "Lost connection"))
     )
-    connection = ServerConnection(client, Address("127.0.0.1", 3306))
+    connection = ServerConnection(client, Address("127.0.0.1", 3306), "repl")
     with pytest.raises(Disconnected, match=r"^cannot register as a replica .*REPLICATION SLAVE.*: Lost connection"):
         connection.execute(register_slave(100, "", 0))
     with pytest.raises(Disconnected, match=r"^a command failed: Lost connection"):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.ingest.address_watch import AddressWatch, Sighting, Step
+from kingbus_node.ingest.address_watch import AddressDecision, AddressWatch, Sighting
 
 HOUR = 3600
 
@@ -44,10 +44,10 @@ class Reader:
                 log_gtids=MariadbState.parse(self.log),
             )
             step = self.watch.observe(seen)
-            if step is Step.FOLLOW:
+            if step is AddressDecision.FOLLOW:
                 self.moves.append((found.name, self.now - (end - seconds)))
                 self.server, self.log = found, found.gtids
-            self.now += 10 if step is Step.STAY else 1
+            self.now += 10 if step is AddressDecision.STAY else 1
 
 
 def settled_on(server):

@@ -132,37 +132,32 @@ class FakeSource:
         if lookup := _GTID_POS.fullmatch(name):
             found = self.origin.gtid_position(lookup[1], int(lookup[2]))
             values[name] = None if found is None else str(found)
-        if name not in values:
+        if name == "show binary logs":
+            _write_row(sock, [self.origin.files[0].name, str(self.origin.files[0].end)])
+        elif name not in values:
             _write(sock, 1, b"\xff\xa9\x04#HY000Unknown system variable '" + name.encode() + b"'")
-            return
-        row = [name, values[name]] if lower.startswith("show variables") else [values[name]]
-        _write(sock, 1, bytes([len(row)]))
-        for i in range(len(row)):
-            column = b"".join(_string(part) for part in (b"def", b"", b"", b"", b"c", b"c"))
-            _write(sock, 2 + i, column + b"\x0c\x2d\0\xff\0\0\0\xfd\0\0\0\0\0")
-        _write(sock, 2 + len(row), _EOF)
-        _write(sock, 3 + len(row), b"".join(b"\xfb" if v is None else _string(v.encode()) for v in row))
-        _write(sock, 4 + len(row), _EOF)
+        else:
+            _write_row(sock, [name, values[name]] if lower.startswith("show variables") else [values[name]])
 
     def _values(self) -> dict[str, str | None]:
         origin = self.origin
-        info = origin.info()
+        gtids = origin.info().gtids
         checksum = "CRC32" if origin.checksum else "NONE"
         semi_sync = str(int(self.semi_sync))
         return {
             "unix_timestamp()": str(int(time.time())),
             "server_id": str(origin.server_id),
             "log_bin": "1",
-            "show binary logs": origin.files[0].name,  # the result is a single value
             "gtid_mode": "ON",
             "server_uuid": str(origin.server_uuid),
             "source_binlog_checksum": checksum,
             "master_binlog_checksum": checksum,
             "binlog_format": "ROW",
             "gtid_owned": str(origin.committing),
-            "gtid_executed": str(info.executed),
-            "gtid_purged": str(info.purged),
-            "gtid_binlog_state": info.executed.to_json(),
+            "gtid_executed": str(gtids.executed),
+            "gtid_purged": str(gtids.purged),
+            "gtid_binlog_state": gtids.executed.to_json(),
+            "gtid_slave_pos": "",
             "rpl_semi_sync_source_enabled": semi_sync,
             "rpl_semi_sync_master_enabled": semi_sync
             if origin.flavor is Flavor.MYSQL
@@ -187,6 +182,16 @@ class FakeSource:
                 if self.heartbeat is not None:
                     file = self.origin.files[-1]
                     sock.sendall(stream([self.origin.heartbeat(file.name, file.end)], semi_sync=semi_sync))
+
+
+def _write_row(sock: socket.socket, row: list[str | None]) -> None:
+    _write(sock, 1, bytes([len(row)]))
+    for i in range(len(row)):
+        column = b"".join(_string(part) for part in (b"def", b"", b"", b"", b"c", b"c"))
+        _write(sock, 2 + i, column + b"\x0c\x2d\0\xff\0\0\0\xfd\0\0\0\0\0")
+    _write(sock, 2 + len(row), _EOF)
+    _write(sock, 3 + len(row), b"".join(b"\xfb" if v is None else _string(v.encode()) for v in row))
+    _write(sock, 4 + len(row), _EOF)
 
 
 def _string(data: bytes) -> bytes:

@@ -19,12 +19,12 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.errors import Disconnected, DumpError, ServerError
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
-from kingbus_node.source.dump import Dump, OpenedDump
+from kingbus_node.source.dump import IngestDump, OpenedDump
 from kingbus_node.source.errors import PositionGone
 from kingbus_node.source.live import LiveIngest
 from kingbus_node.source.metadata_changes import metadata_changes
 from kingbus_node.source.reader import SourceReader
-from kingbus_node.source.resume import Plan, make_plan
+from kingbus_node.source.resume import DumpPlan, make_plan
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import HEADER_SIZE, OFFSET_MASK, Entry, Flag, Kind, encode
 from kingbus_node.store.state import LogState
@@ -194,7 +194,9 @@ class Harness:
         replica = ReplicaIdentity(100, "77777777-e697-11f1-8268-02fc00000001")
         lend = self._drive if live else None
         self.live_entries = 0
-        self.reader = SourceReader(settings, self.log, self.log, replica, entry_bytes=entry_bytes, lend=lend)
+        self.reader = SourceReader(
+            settings, self.log, self.log, replica, check_members=lambda: None, entry_bytes=entry_bytes, lend=lend
+        )
         self.log.add_commit_listener(self.reader.committed)
         self.start = start
         self.switch: Switch | None = None
@@ -260,7 +262,7 @@ class Harness:
             link = FakeSocket(corrupted, chunks, end if len(corrupted) == len(data) else None)
             try:
                 changes = metadata_changes(self.log.state, info, plan, self._pending_switch())
-                Dump(self.reader._context, OpenedDump(link, info, plan, changes)).run()  # type: ignore[arg-type]
+                IngestDump(self.reader._context, OpenedDump(link, info, plan, changes)).run()  # type: ignore[arg-type]
             finally:
                 self.acks += link.sent
         except ServerError as error:
@@ -269,7 +271,7 @@ class Harness:
     def _pending_switch(self) -> Switch | None:
         return None if self.switch is None or self.switch.is_committed(self.log.state.metadata) else self.switch
 
-    def _plan(self, origin: SourceModel, info: SourceInfo) -> Plan:
+    def _plan(self, origin: SourceModel, info: SourceInfo) -> DumpPlan:
         gone = self.gone == (info.identity, self.log.state.file_id)
         return make_plan(
             self.log,

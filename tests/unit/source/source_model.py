@@ -24,7 +24,10 @@ from kingbus_node.binlog.build import (
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import DumpError
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.wire.commands import Command, DumpKind, DumpRequest, parse_binlog_dump, parse_binlog_dump_gtid
 
@@ -220,16 +223,12 @@ class SourceModel:
     def info(self, *, semi_sync: bool = False) -> SourceInfo:
         """Return the result of the checks before a dump."""
         return SourceInfo(
-            flavor=self.flavor,
-            version=_VERSIONS[self.flavor],
-            server_id=self.server_id,
-            server_uuid=str(self.server_uuid) if self.flavor is Flavor.MYSQL else "",
+            dialect=Dialect(self.flavor, _VERSIONS[self.flavor]),
+            server=ServerIdentity(self.server_id, str(self.server_uuid) if self.flavor is Flavor.MYSQL else ""),
+            gtids=ServerGtids(self.executed.copy(), self.committing, purged=self.purged.copy()),
             checksum=ChecksumAlgorithm.CRC32 if self.checksum else ChecksumAlgorithm.NONE,
             semi_sync=semi_sync,
             clock_offset=time.time() - time.monotonic(),
-            executed=self.executed.copy(),
-            purged=self.purged.copy(),
-            committing=self.committing,
         )
 
     def gtid_position(self, name: str, position: int) -> MariadbState | None:

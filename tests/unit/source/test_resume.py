@@ -14,10 +14,12 @@ from unit.source.source_model import OTHER_UUID, SourceModel, chunks_of, small_s
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, StreamError
+from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.source import batch, resume
 from kingbus_node.source.errors import Diverged
-from kingbus_node.source.gtid_gaps import deleted_domains, describe_purged, missing_gtids, purged_position
+from kingbus_node.source.gtid_gaps import deleted_domains
 from kingbus_node.source.gtid_reuse import find_reuse_risk
 from kingbus_node.source.names import next_file_names
 from kingbus_node.source.settings import Switch
@@ -386,7 +388,8 @@ def test_transactions_purged_at_the_source_are_named_in_the_refusal(flavor: Flav
     ],
 )
 def test_purged_mariadb_gtids_are_described_per_domain(ours: str, purged: str, missing: str) -> None:
-    assert describe_purged(MariadbState.parse(ours), MariadbState.parse(purged)) == missing
+    gtids = ServerGtids(MariadbState.parse(purged), purged=MariadbState.parse(purged))
+    assert compare(gtids, MariadbState.parse(ours)).describe_purged() == missing
 
 
 @pytest.mark.parametrize(
@@ -405,9 +408,8 @@ def test_purged_mariadb_gtids_are_described_per_domain(ours: str, purged: str, m
     ],
 )
 def test_mariadb_missing_gtids_consider_binlog_state_and_slave_pos(state: str, applied: str, missing: str) -> None:
-    origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
-    info = replace(origin.info(), applied=MariadbState.parse(applied))
-    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), info) == missing
+    gtids = ServerGtids(MariadbState.parse(state), applied=MariadbState.parse(applied))
+    assert str(compare(gtids, MariadbState.parse("0-1-10,7-2-4")).missing()) == missing
 
 
 @pytest.mark.parametrize(
@@ -415,9 +417,8 @@ def test_mariadb_missing_gtids_consider_binlog_state_and_slave_pos(state: str, a
     [("0-1-12", "", ""), ("0-1-12", "7-2-3", "7-2-4"), ("", "", "0-1-10,7-2-4")],
 )
 def test_deleted_domain_is_not_reported_missing(state: str, applied: str, missing: str) -> None:
-    origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
-    info = replace(origin.info(), applied=MariadbState.parse(applied))
-    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), info, deleted={7}) == missing
+    gtids = ServerGtids(MariadbState.parse(state), applied=MariadbState.parse(applied))
+    assert str(compare(gtids, MariadbState.parse("0-1-10,7-2-4")).missing(deleted_domains={7})) == missing
 
 
 def test_deleted_domains_are_detected_from_gtid_list_event() -> None:
@@ -455,7 +456,8 @@ def test_mariadb_gtid_reuse_risk_suggests_gtid_slave_pos(
     ours: str, state: str, applied: str, gtids: str, position: str
 ) -> None:
     origin = SourceModel(Flavor.MARIADB, server_id=1, executed=MariadbState.parse(state))
-    risk = find_reuse_risk(MariadbState.parse(ours), replace(origin.info(), applied=MariadbState.parse(applied)))
+    info = replace(origin.info(), gtids=ServerGtids(origin.executed, applied=MariadbState.parse(applied)))
+    risk = find_reuse_risk(MariadbState.parse(ours), info)
     found = None if risk is None else (risk.gtids, risk.remedy)
     assert found == ((gtids, f"SET GLOBAL gtid_slave_pos = '{position}'") if gtids else None)
 
@@ -550,16 +552,16 @@ def test_forced_switch_does_not_duplicate_shared_mariadb_gtids() -> None:
 )
 def test_mariadb_purged_gtids_are_inferred_from_first_gtid(purged: str, first: str | None, missing: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(purged))
-    info = replace(origin.info(), first=None if first is None else MariadbGtid.parse(first))
-    assert describe_purged(ours, purged_position(ours, info)) == missing
+    gtids = replace(origin.info().gtids, first=None if first is None else MariadbGtid.parse(first))
+    assert compare(gtids, ours).describe_purged() == missing
 
 
 @pytest.mark.parametrize("state", ["", "0-2-22"])
 def test_mariadb_applied_but_unlogged_gtids_count_as_purged(state: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     for applied, missing in (("0-1-21", "domain 0: after 0-1-17, up to 0-1-21"), ("0-1-17", ""), ("9-1-4", "")):
-        info = replace(origin.info(), applied=MariadbState.parse(applied), purged=MariadbState())
-        assert describe_purged(ours, purged_position(ours, info)) == missing
+        gtids = replace(origin.info().gtids, applied=MariadbState.parse(applied), purged=MariadbState())
+        assert compare(gtids, ours).describe_purged() == missing
 
 
 def test_forced_mariadb_switch_resumes_from_last_shared_gtid() -> None:

@@ -115,7 +115,7 @@ def _shared_sections(document: Document) -> Document:
 
 
 def _describe(info: SourceInfo) -> str:
-    return "; ".join((f"{info.flavor} {info.version}", *info.warnings))
+    return "; ".join((f"{info.flavor} {info.dialect.version_text}", *info.warnings))
 
 
 def _for_hosts(port: int, settings: Mapping[str, Mapping[str, object]], written: Mapping[str, bytes]) -> SharedSettings:

@@ -8,12 +8,22 @@ from __future__ import annotations
 
 import struct
 
-from kingbus_node.wire.commands import Command
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.wire.commands import Command, DumpFlag
 
 SEMI_SYNC_MAGIC = 0xEF
 """First byte of a semi-sync prefix in an event's packet, and of an acknowledgement."""
 MARIADB_CAPABILITY = 4
 """MARIA_SLAVE_CAPABILITY_GTID: send events unchanged, including checkpoints, GTIDs and GTID lists."""
+
+
+def replica_flags(dialect: Dialect) -> int:
+    """Return the flags of the dump that feeds the log."""
+    if dialect.is_mariadb:
+        return int(DumpFlag.MARIADB_ANNOTATE_ROWS)
+    if dialect.has_tagged_gtids:
+        return int(DumpFlag.MYSQL_HEARTBEAT_V2)
+    return DumpFlag.MYSQL_HEARTBEAT_V2 | DumpFlag.MYSQL_SKIP_TAGGED_GTIDS
 
 
 def binlog_dump(file: str, position: int, flags: int, server_id: int) -> bytes:

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.queries import Queries
 
 
@@ -35,6 +37,20 @@ def read_binlog_end(server: Queries) -> FilePosition:
 def read_binlog_files(server: Queries) -> list[FilePosition]:
     """Return the name and size of each file, oldest first. The account needs REPLICATION CLIENT."""
     return [FilePosition(name or "", int(size or 0)) for name, size, *_ in server.query("SHOW BINARY LOGS")]
+
+
+def read_gtid_purged(server: Queries) -> GtidSet | None:
+    """Return the GTIDs that are in none of the files. None for MariaDB, where only its oldest file can tell."""
+    if server.dialect.is_mariadb:
+        return None
+    return GtidSet.parse(server.required_value("SELECT @@GLOBAL.gtid_purged"))
+
+
+def read_binlog_engine(server: Queries) -> str:
+    """Return the storage engine in which MariaDB keeps its binlog; '' for files in the traditional format."""
+    if not server.dialect.is_mariadb:
+        return ""
+    return read_variable(server, "binlog_storage_engine") or ""
 
 
 def read_listed_events(server: Queries, file: str, limit: int, offset: int | None = None) -> list[ListedEvent]:
