@@ -12,7 +12,6 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.client.requests import MARIADB_CAPABILITY as MARIADB_CAPABILITY
 from kingbus_node.dbserver.client.requests import register_slave
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused

@@ -4,32 +4,24 @@ from __future__ import annotations
 
 import itertools
 import re
-import threading
-import time
-from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, ChecksumAlgorithm, EventType
+from kingbus_node.binlog.constants import FIRST_POSITION, EventType
 from kingbus_node.binlog.event import MariadbGtidEvent, Rotate
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ER_SPECIFIC_ACCESS_DENIED, Interrupter, ServerConnection
-from kingbus_node.dbserver.client.framing import Buffers, Framer
-from kingbus_node.dbserver.client.link import DumpSocket
 from kingbus_node.dbserver.client.short_dump import HEAD_EVENTS, OLDEST_FILE, ShortDump, short_dump
-from kingbus_node.dbserver.errors import Disconnected, DumpError, QueryError, Refused, Stopped
+from kingbus_node.dbserver.errors import Disconnected, DumpError, QueryError, Refused
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_files, read_gtid_position, read_listed_events
 from kingbus_node.source.checks import SourceInfo, refusing_bad_replies
 from kingbus_node.source.refusals import classify
 from kingbus_node.util.addresses import Address
 
-_TIMEOUT: Final = 30.0
-_BLOCK: Final = 1 << 20
 _FIRST_GTID: Final = re.compile(r"(?:BEGIN )?GTID (\d+-\d+-\d+)")
 
 
@@ -45,33 +37,6 @@ class ExtraDumps:
         """Log in, and return the `short_dump` to enter. Raises ServerError."""
         connection = ServerConnection.open(self.endpoint, self.settings, self.interrupter.wakeup)
         return short_dump(connection, start, interrupter=self.interrupter)
-
-
-def read_events(
-    link: DumpSocket, stopping: threading.Event, *, has_checksum: bool = False, seconds: float = _TIMEOUT
-) -> Iterator[tuple[memoryview, bool]]:
-    """Yield each event, valid until the next, and whether it has a checksum. Ends after `seconds`.
-    `has_checksum` applies before the first FORMAT_DESCRIPTION. Raises ServerError when the dump ends.
-    """
-    framer = Framer(semi_sync=False, buffers=Buffers(_BLOCK))
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        if stopping.is_set():
-            raise Stopped("stopped")
-        count = link.receive_into(framer.free_space())
-        framer.received(count)
-        frame = framer.frame()
-        for packet in frame.packets.tolist():
-            event = event_of(framer.buffer, packet)
-            if packet >= CONTINUATION or len(event) < HEADER_LENGTH:
-                continue
-            if event[4] == EventType.FORMAT_DESCRIPTION:
-                has_checksum = format_checksum(event) is ChecksumAlgorithm.CRC32
-            yield event, has_checksum
-        framer.drop(0, frame.end)
-        framer.check_end()
-        if not count:
-            link.wait(deadline - time.monotonic())
 
 
 def with_purged(connection: ServerConnection, info: SourceInfo, dumps: ExtraDumps) -> SourceInfo:

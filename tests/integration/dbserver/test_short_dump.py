@@ -68,9 +68,9 @@ def test_dump_names_the_oldest_file(source):
 
 
 def test_dump_of_a_missing_file_raises_the_servers_error(source):
-    with short_dump(connect(source), FilePosition("absent.000009", FIRST_POSITION)) as dump:
-        with pytest.raises(DumpError) as raised:
-            list(dump.events())
+    start = FilePosition("absent.000009", FIRST_POSITION)
+    with short_dump(connect(source), start) as dump, pytest.raises(DumpError) as raised:
+        list(dump.events())
     assert raised.value.code == ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG
 
 
