@@ -74,7 +74,7 @@ def test_the_failover_admin_account_logs_in(server, tmp_path, plugin):
     endpoint = Address("127.0.0.1", server.port)
     failover = Failover(admin_user_file=tmp_path / "user", admin_password_file=tmp_path / "password")
     with connect_admin(endpoint, SourceSettings(endpoints=(endpoint,), user="x", failover=failover), "") as admin:
-        assert admin.poll().access_mode is AccessMode.READ_WRITE
+        assert admin.poll().access.mode is AccessMode.READ_WRITE
 
 
 @pytest.mark.parametrize("plugin", PLUGINS)
