@@ -17,6 +17,7 @@ from typing import Final
 from pymysql.constants import ER
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.privileges import privilege_refusal
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
@@ -157,13 +158,8 @@ def _identified_by(server: ServerPlan, password: bytes) -> str:
 
 def _check_may_grant(session: DbaSession, privileges: Iterable[str]) -> None:
     """Raise OperationError unless the DBA's account can create accounts with these privileges."""
-    held = session.grants
-    missing = held.missing(("CREATE USER", *privileges))
-    lacking = missing if held.may_grant else [*missing, "GRANT OPTION"]
-    if lacking:
-        raise OperationError(
-            f"{session.login.user} lacks {', '.join(lacking)} on {session.address}, and so cannot create the accounts. "
-            "Use an account with all privileges, or run there with sql_log_bin = 0: "
-            f"{held.statement(missing or ['USAGE'])} WITH GRANT OPTION",
-            Reason.PRIVILEGES,
-        )
+    missing = session.grants.missing(("CREATE USER", *privileges))
+    if not session.grants.may_grant:
+        missing.append("GRANT OPTION")
+    if missing:
+        raise privilege_refusal(session.grants, session.login.user, session.address, missing, to_pass_on=True)

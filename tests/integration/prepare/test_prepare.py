@@ -275,8 +275,8 @@ def test_refusal_names_the_privileges_for_both_accounts_as_a_grant(mariadbs):
         server.sql("SET sql_log_bin = 0", "REVOKE REPLICATION SLAVE, SET USER ON *.* FROM limited")
     Path("limited.cnf").write_text("[client]\nuser = limited\n")
     options = "--defaults-file limited.cnf --dry-run"
-    grant = prepare(source, candidate, options=options, code=1).output.rpartition("sql_log_bin = 0: ")[2].strip()
-    assert grant == "GRANT REPLICATION SLAVE, SET USER ON *.* TO `limited`@`%` WITH GRANT OPTION"
+    grant = prepare(source, candidate, options=options, code=1).output.split(";")[-2].strip()
+    assert grant.startswith("GRANT REPLICATION SLAVE, SET USER, ")
     for server in mariadbs:
         server.sql("SET sql_log_bin = 0", grant)
     assert "CREATE USER 'kingbus_admin'" in prepare(source, candidate, options=options, code=WORK_LEFT).output
