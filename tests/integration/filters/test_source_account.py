@@ -111,6 +111,16 @@ def test_privilege_of_an_inactive_role_s_role_counts(testbed):
     assert_denied(testbed, "REPLICATION SLAVE")
 
 
+def test_source_s_select_limit_hides_neither_its_identity_nor_a_role(testbed):
+    role = next(ROLES)
+    testbed.source.sql(f"CREATE ROLE {role}", f"GRANT REPLICATION SLAVE ON *.* TO {role}", f"GRANT {role} TO cdc")
+    testbed.source.sql("SET GLOBAL sql_select_limit = 0")
+    try:
+        assert_denied(testbed, "REPLICATION SLAVE")
+    finally:
+        testbed.source.sql("SET GLOBAL sql_select_limit = DEFAULT")
+
+
 def test_privilege_that_every_account_has_counts(testbed):
     role = next(ROLES)
     give, take = (f"GRANT {role} TO PUBLIC", f"REVOKE {role} FROM PUBLIC")

@@ -116,7 +116,7 @@ class NodeValues:
         if all(name in rows for name in names):
             pair = [rows[name] for name in names]
         else:
-            pair = self._upstream.query("SHOW STATUS LIKE 'binlog_snapshot_%'")
+            pair = self._upstream.fetch("SHOW STATUS LIKE 'binlog_snapshot_%'")
         for name, value in zip(names, self._translate(pair[0][1], pair[1][1]), strict=True):
             if name in rows:
                 rows[name][1] = value

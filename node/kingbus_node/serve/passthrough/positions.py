@@ -18,8 +18,6 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import ServerError
@@ -86,7 +84,7 @@ class Positions:
             ):
                 connection.set_timeout(_STATUS_SECONDS)
                 check_identity(connection, route.identity)
-                rows = connection.table("SHOW MASTER STATUS")
+                rows = connection.table(connection.dialect.show_binlog_status)
         except ServerError as exc:
             raise _no_position(f"source.user cannot read the source's: {exc}") from exc
         if not rows:
@@ -115,10 +113,7 @@ class Positions:
         executed = state.position
         if executed is None or isinstance(executed, FilePosition):
             return False
-        gtids = self._upstream.logged_gtids()
-        if isinstance(executed, MariadbState):
-            return all(map(executed.has, MariadbState.parse(gtids)))
-        return executed >= GtidSet.parse(gtids)
+        return executed.covers(executed.parse(self._upstream.logged_gtids()))
 
     def _compare(self, last: CurrentFile) -> None:
         route = self._upstream.route

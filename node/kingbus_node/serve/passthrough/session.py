@@ -150,7 +150,7 @@ class PassThrough:
         # The check needs a session of its own, and must come first: a session keeps the global privileges of its login.
         plain = ClientLogin(login.user, login.password, 0, UTF8MB4_GENERAL_CI)
         with contextlib.closing(Upstream.connect(route, plain)) as first:
-            check_account(first, self._dialect)
+            check_account(first)
         self._account_checked = True
         return Upstream(route, first.endpoint, login)
 

@@ -49,11 +49,11 @@ class SessionSettings:
 
     def _set_collation(self, number: int) -> None:
         try:
-            self._upstream.query(f"SET collation_connection = {number}")  # the only variable that takes every id
+            self._upstream.fetch(f"SET collation_connection = {number}")  # the only variable that takes every id
         except MySQLError:  # a server ignores an unknown id in a login too
             return
         charset, name = self._upstream.values("@@SESSION.character_set_connection", "@@SESSION.collation_connection")
-        self._upstream.query(f"SET NAMES '{(charset or b'').decode()}' COLLATE '{(name or b'').decode()}'")
+        self._upstream.fetch(f"SET NAMES '{(charset or b'').decode()}' COLLATE '{(name or b'').decode()}'")
 
     def keep_greeted_modes(self, greeted: int) -> None:
         """Give the session the modes of the node's greeting, if a SET GLOBAL has not reached the log yet.
@@ -64,13 +64,13 @@ class SessionSettings:
         mariadb = self._sql.view.mariadb
         stale = greeted ^ greeting_flags((sql_mode or b"").decode(), autocommit=autocommit == b"1", mariadb=mariadb)
         if stale & ServerStatus.AUTOCOMMIT:
-            self._upstream.query(f"SET autocommit = {int(bool(greeted & ServerStatus.AUTOCOMMIT))}")
+            self._upstream.fetch(f"SET autocommit = {int(bool(greeted & ServerStatus.AUTOCOMMIT))}")
         if stale & ServerStatus.NO_BACKSLASH_ESCAPES:
             (sql_mode,) = self._upstream.values("@@SESSION.sql_mode")
             modes = set((sql_mode or b"").split(b",")) - {b"", b"NO_BACKSLASH_ESCAPES"}
             if greeted & ServerStatus.NO_BACKSLASH_ESCAPES:
                 modes.add(b"NO_BACKSLASH_ESCAPES")
-            self._upstream.query(f"SET sql_mode = X'{b','.join(modes).hex()}'")
+            self._upstream.fetch(f"SET sql_mode = X'{b','.join(modes).hex()}'")
 
     def notice(self, statement: bytes) -> None:
         """Remember the variables for a dump that a statement for the source may assign."""

@@ -6,13 +6,14 @@ import contextlib
 import logging
 import select
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.dbserver.client.connection import ClientLogin, ServerConnection
-from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError
-from kingbus_node.dbserver.facts.identity import IDENTITY_VARIABLES
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, reserved_user_message
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
@@ -44,6 +45,7 @@ _POLL_SECONDS: Final = 0.2
 _BUFFER: Final = 128 << 10
 """Bytes relayed at a time. Scanning them holds the interpreter lock, which live dumps need too."""
 _TLS_RECORD: Final = 16 << 10
+_COLUMN_NAME: Final = 4  # its place among the strings of a column definition
 _SESSION_FLAGS: Final = (
     ServerStatus.IN_TRANSACTION
     | ServerStatus.AUTOCOMMIT
@@ -67,8 +69,11 @@ class Result:
         return [*self.head, *map(encode_binary_row if self.binary else row_packet, self.rows), self.end]
 
 
-class Upstream:
-    """A connection that is logged in to the current source. Network failures raise `ServerError`."""
+class Upstream(Queries):
+    """A connection that is logged in to the current source. Network failures raise `ServerError`.
+
+    The client chooses the session's character set, so the methods deal in bytes, except for those of `Queries`.
+    """
 
     def __init__(self, route: Route, endpoint: Address, login: ClientLogin) -> None:
         """Log in, and check that the server is the one whose binlog the cluster reads."""
@@ -84,15 +89,14 @@ class Upstream:
         connection = ServerConnection.open(
             endpoint, route.settings, self._wakeup, timeout=_CONNECT_SECONDS, login=login
         )
+        self.dialect = connection.dialect
         self._compressed = connection.compression is not None
         self._link = connection.detach(self._wakeup)
         try:
-            kind = route.identity.partition(":")[0]
-            found, conn_id = self.values(f"LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})", "CONNECTION_ID()")
-            identity = f"{kind}:{(found or b'').decode('ascii', 'replace')}"
+            identity = read_identity(self).key
             if identity != route.identity:
                 raise Refused(f"{endpoint} is not the source: expected {route.identity}, found {identity}")
-            self._connection_id = int(conn_id or 0)
+            self._connection_id = int(self.required_value("SELECT CONNECTION_ID()"))
         except BaseException:
             self.close()
             raise
@@ -170,8 +174,11 @@ class Upstream:
         values = [parse_binary_row(row, packets[0][0]) if binary else parse_row(row) for row in packets[rows:-1]]
         return Result(packets[:rows], values, packets[-1], binary)
 
-    def query(self, sql: str) -> list[list[Value]]:
-        """Run a short statement at the source for the node's own use, and return its rows."""
+    def fetch(self, sql: str) -> list[list[Value]]:
+        """Run a short statement at the source for the node's own use, and return its rows. Raises `MySQLError`."""
+        return self._run(sql).rows
+
+    def _run(self, sql: str) -> Result:
         deadline = time.monotonic() + _QUERY_SECONDS
 
         def on_wait() -> None:
@@ -180,11 +187,32 @@ class Upstream:
 
         no_attributes = b"\0\1" if self._login.flags & Capability.QUERY_ATTRIBUTES else b""
         packets = self.collect(bytes((Command.QUERY,)) + no_attributes + sql.encode(), on_wait)
-        return [] if packets[0][0] == OK else self.result(packets).rows
+        return Result([], [], packets[0], binary=False) if packets[0][0] == OK else self.result(packets)
 
     def values(self, *expressions: str) -> list[Value]:
         """Return the values of at most 250 expressions, unconverted. This resets the session's ROW_COUNT()."""
-        return self.query(f"SELECT {', '.join(f'CAST({one} AS BINARY)' for one in expressions)} LIMIT 1")[0]
+        return self.fetch(f"SELECT {', '.join(f'CAST({one} AS BINARY)' for one in expressions)} LIMIT 1")[0]
+
+    def query(self, sql: str) -> Sequence[Row]:
+        return self._run_as_text(sql)[1]
+
+    def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
+        definitions, rows = self._run_as_text(sql)
+        names = [_text(parse_row(definition)[_COLUMN_NAME]) or "" for definition in definitions]
+        return [dict(zip(names, row, strict=True)) for row in rows]
+
+    def required_value(self, sql: str) -> str:
+        """Return a query's only value, whatever the session's character_set_results and sql_select_limit."""
+        return super().required_value(f"SELECT CAST(({sql}) AS BINARY) LIMIT 1")
+
+    def _run_as_text(self, sql: str) -> tuple[list[bytes], list[Row]]:
+        """Return the column definitions of a query's result, and its rows as text. Raises `QueryError`."""
+        try:
+            result = self._run(sql)
+        except MySQLError as exc:
+            raise QueryError(exc.code, exc.message) from exc
+        columns = len(result.rows[0]) if result.rows else 0
+        return result.head[1 : 1 + columns], [tuple(map(_text, row)) for row in result.rows]
 
     def was_closed_by_source(self) -> bool:
         """Return whether the source has closed this idle connection. Any thread may ask."""
@@ -195,17 +223,16 @@ class Upstream:
 
     def logged_gtids(self) -> str:
         """Return the source's GTID set, or MariaDB's GTID position."""
-        variable = "gtid_executed" if self.route.identity.startswith("uuid:") else "gtid_binlog_pos"
-        return (self.query(f"SELECT CAST(@@GLOBAL.{variable} AS BINARY) LIMIT 1")[0][0] or b"").decode()
+        return self.required_value(f"SELECT @@GLOBAL.{self.dialect.logged_gtids_variable}")
 
     def cancel(self) -> None:
         """Interrupt the running statement, over a second connection. A failure is logged."""
         try:
             with contextlib.closing(Upstream(self.route, self.endpoint, self._login)) as other:
                 age = int(time.monotonic() - self._opened)
-                uptime = other.query("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]
+                uptime = other.fetch("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]
                 if int(uptime or 0) + 1 >= age:  # after a restart, our id may belong to another session
-                    other.query(f"KILL QUERY {self._connection_id}")
+                    other.fetch(f"KILL QUERY {self._connection_id}")
         except (ServerError, MySQLError, ValueError, IndexError) as exc:
             logger.info(
                 "could not interrupt the statement of connection %d at the source: %s", self._connection_id, exc
@@ -218,3 +245,7 @@ class Upstream:
                 self._link.send_nowait(b"".join(frame(bytes((Command.QUIT,)), 0)[0]))
         self._link.close()
         self._wakeup.close()
+
+
+def _text(value: Value) -> str | None:
+    return None if value is None else value.decode("utf-8", "replace")
