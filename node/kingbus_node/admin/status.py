@@ -110,8 +110,7 @@ def _errant_gtids(sent: str, executed: ExecutedSet | None) -> str | None:
         extra = GtidSet.parse(sent) - executed
     except BinlogError:
         return None
-    uuids = sorted({uuid for (uuid, _), _ in executed.sources()})
-    return ",".join(filter(None, (str(extra.only(uuid)) for uuid in uuids))) or None
+    return ",".join(filter(None, (str(extra.written_by(uuid)) for uuid in sorted(executed.writers())))) or None
 
 
 def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPositions, errant: str | None) -> Replica:

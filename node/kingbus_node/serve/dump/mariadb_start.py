@@ -48,12 +48,12 @@ def start_by_gtid_position(
     check_start(
         start,
         until,
-        _as_state(reader.state().executed),
+        MariadbState.expect(reader.state().executed),
         forgotten,
         ignore_duplicates=bool(info.int_variable("slave_gtid_ignore_duplicates")),
     )
     file = start_file(reader, start)
-    drop_reached_domains(start, until, _as_state(reader.executed_at_file_start(file.id)))
+    drop_reached_domains(start, until, MariadbState.expect(reader.executed_at_file_start(file.id)))
     filter_ = MariadbFilter(
         artificial,
         annotate=annotate,
@@ -62,22 +62,18 @@ def start_by_gtid_position(
         stop_before=bool(info.int_variable("slave_gtid_until_before_gtids")),
         strict=bool(info.int_variable("slave_gtid_strict_mode")),
         capability=info.int_variable("mariadb_slave_capability") or 0,
-        executed=lambda: _as_state(reader.state().executed),
+        executed=lambda: MariadbState.expect(reader.state().executed),
     )
     return Start(file, FIRST_POSITION, filter_)
 
 
 def start_file(reader: LogReader, start: Position) -> FileInfo:
     """Return the file in which a dump from `start` begins (rules 2 and 6). Raises `MySQLError`."""
-    file = reader.newest_file_where(lambda before: has_all_before(start, _as_state(before)))
+    file = reader.newest_file_where(lambda before: has_all_before(start, MariadbState.expect(before)))
     gaps = accepted_purged(Flavor.MARIADB, reader.metadata()).values()
-    if file is None or not all(_is_past(start, _as_state(gap).position().values()) for gap in gaps):  # rule 6
+    if file is None or not all(_is_past(start, MariadbState.expect(gap).position().values()) for gap in gaps):  # rule 6
         raise state_not_found()
     return file
-
-
-def _as_state(executed: ExecutedSet | None) -> MariadbState:
-    return executed if isinstance(executed, MariadbState) else MariadbState()
 
 
 def parse_position(text: str) -> Position:
@@ -103,7 +99,7 @@ def assume_forgotten_domains(reader: LogReader, start: Position) -> set[MariadbG
     forgotten = {int(domain): (MariadbGtid.parse(last), position, file) for domain, (last, position, file, _) in known}
     for domain, (gtid, position, file) in forgotten.items():
         if domain not in start.gtids:
-            point = MariadbState.parse(position) if position else _as_state(_executed_before(reader, file))
+            point = MariadbState.parse(position) if position else MariadbState.expect(_executed_before(reader, file))
             passed = [g for g in point.position().values() if g.domain not in forgotten]
             # A replica exactly at that point may have missed the domain's last transaction: resend, do not skip.
             if _is_past(start, passed) and any(start.gtids.get(g.domain) != g for g in passed):

@@ -29,14 +29,12 @@ it takes the server to be older than 8.3.
 
 from __future__ import annotations
 
-from uuid import UUID
-
 import numpy as np
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription
-from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
@@ -78,8 +76,7 @@ def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: Artif
         first = first_gtid(reader, file)
         clears_created = bool(first) and replica_gtids >= first
     check_position(Flavor.MYSQL, file, request.file, request.position)
-    before = reader.executed_at_file_start(file.id)
-    ahead = replica_gtids - before if isinstance(before, GtidSet) else replica_gtids
+    ahead = replica_gtids.beyond(reader.executed_at_file_start(file.id))
     return Start(file, request.position, MysqlFilter(ahead, artificial, clears_created=clears_created))
 
 
@@ -93,17 +90,14 @@ def decode_set(data: bytes) -> GtidSet:
 def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
     """Refuse a replica that has transactions which a log reset discarded (rule 7)."""
     state = reader.state()
-    discarded = state.metadata.discarded
-    if discarded and isinstance(state.executed, GtidSet):
-        overlap = replica_gtids & (GtidSet.parse(discarded) - state.executed)
-        if overlap:
-            raise discarded_transactions(overlap)
+    if overlap := replica_gtids & GtidSet.parse(state.metadata.discarded or "").beyond(state.executed):
+        raise discarded_transactions(overlap)
 
 
 def writer_uuids(state: LogState) -> set[str]:
     """Return the server_uuids of the source and all earlier writers; in a restore, of later writers too."""
     metadata, executed = state.metadata, state.executed
-    found = {str(UUID(bytes=uuid)) for (uuid, _), _ in executed.sources()} if isinstance(executed, GtidSet) else set()
+    found = executed.writers() if isinstance(executed, GtidSet) else set()
     return found.union(metadata.writers, filter(None, [metadata.source.server_uuid]))
 
 
@@ -112,11 +106,11 @@ def check_restore_target(request: DumpRequest, info: ConnectionInfo, state: LogS
     known = writer_uuids(state)
     if info.replica_uuid in known:
         raise same_identity_as_source(info.replica_uuid)
-    if request.kind is DumpKind.GTID and isinstance(state.executed, GtidSet):
+    if request.kind is DumpKind.GTID:
         replica_gtids = decode_set(request.gtid_set)
         extra = GtidSet()
         for uuid in known:
-            extra = extra | (replica_gtids.only(parse_uuid(uuid)) - state.executed)
+            extra = extra | replica_gtids.written_by(uuid).beyond(state.executed)
         if extra:
             raise past_restore_target(str(extra))
 
@@ -125,8 +119,7 @@ def check_ahead(reader: LogReader, replica_gtids: GtidSet) -> None:
     """Raise `MaybeLateError` if the replica has GTIDs with the source's or cluster's UUID that the log lacks."""
     state = reader.state()
     for uuid in filter(None, (state.metadata.cluster_uuid, state.metadata.source.server_uuid)):
-        own = replica_gtids.only(parse_uuid(uuid))
-        if own and not (isinstance(state.executed, GtidSet) and state.executed >= own):
+        if replica_gtids.written_by(uuid).beyond(state.executed):
             raise MaybeLateError(replica_ahead())
 
 
@@ -135,7 +128,7 @@ def find_start(reader: LogReader, replica_gtids: GtidSet) -> FileInfo:
     required = unavailable_gtids(reader)
     if not replica_gtids >= required:
         raise purged_gtids_error(replica_gtids, required - replica_gtids)
-    file = reader.newest_file_where(lambda executed: isinstance(executed, GtidSet) and replica_gtids >= executed)
+    file = reader.newest_file_where(replica_gtids.covers)
     if file is None:
         # A purge ran between the two checks.
         raise purged_gtids_error(replica_gtids, unavailable_gtids(reader) - replica_gtids)
@@ -145,11 +138,7 @@ def find_start(reader: LogReader, replica_gtids: GtidSet) -> FileInfo:
 def unavailable_gtids(reader: LogReader) -> GtidSet:
     """Return the executed GTIDs that this node cannot send, which a replica must therefore already have."""
     state = reader.state()
-    required = state.purged if isinstance(state.purged, GtidSet) else GtidSet()
-    unlogged = state.metadata.unlogged
-    if unlogged and isinstance(state.executed, GtidSet):
-        return required | (GtidSet.parse(unlogged) - state.executed)
-    return required
+    return state.unlogged.beyond(state.executed).union(state.purged)
 
 
 def first_gtid(reader: LogReader, file: FileInfo) -> GtidSet:

@@ -62,10 +62,10 @@ class SentGtids:
             return ""
         if state.executed is None:
             return ""
-        if self._extra and isinstance(state.executed, GtidSet):
-            self._extra = self._extra - state.executed
+        if self._extra:
+            self._extra = self._extra.beyond(state.executed)
             if self._extra:
-                return str(state.executed | self._extra)
+                return str(self._extra.union(state.executed))
         return self._shared.executed_text(state) if state is latest else str(state.executed)
 
     def _nearest_state(self, index: int) -> LogState | None:

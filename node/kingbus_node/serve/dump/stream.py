@@ -612,9 +612,9 @@ class _Stream:
             if file.id not in self._known_gaps:
                 raise shutting_down()  # the client's GTIDs are checked against the gap when it reconnects
             request = self._dump.request
-            if isinstance(gap, GtidSet) and not (gtids := decode_set(request.gtid_set)) >= gap:
+            if request.kind is DumpKind.GTID and not (gtids := decode_set(request.gtid_set)).covers(gap):
                 # It also named a file, so its set was not checked at the start.
-                raise purged_gtids_error(gtids, gap - gtids)
+                raise purged_gtids_error(gtids, GtidSet.expect(gap) - gtids)
             return
         raise purged_between(self._flavor, gap, file.name)
 

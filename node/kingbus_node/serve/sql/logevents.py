@@ -33,8 +33,8 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.rows import ROW_EVENTS
 from kingbus_node.binlog.statements import status_variables
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, mapped_name
-from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.view import LogEvent
+from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import NoEventError
 from kingbus_node.store.reader import LogReader
@@ -69,8 +69,7 @@ def ddl_xid(variables: bytes) -> int | None:
 def position_at(reader: LogReader, info: FileInfo, position: int) -> MariadbState:
     """Return the MariaDB GTID position at a binlog position. Raises the errors of `LogReader.locate`."""
     reader.locate(info.id, position)
-    before = reader.executed_at_file_start(info.id)
-    state = before.copy() if isinstance(before, MariadbState) else MariadbState()
+    state = MariadbState.expect(reader.executed_at_file_start(info.id)).copy()
     checksum = file_checksum(reader, info)
     with closing(reader.cursor(info.start_index)) as cursor:
         while (block := cursor.read(_BLOCK)) is not None and block.file_id == info.id:

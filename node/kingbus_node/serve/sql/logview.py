@@ -7,10 +7,10 @@ import time
 from collections.abc import Iterator, Sequence
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.binlog.filtering.transactions import Options, Rewriter, rewriter_for
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.serve.sql.logevents import position_at, read_events
 from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.store.catalogue import FileInfo
@@ -105,16 +105,14 @@ class LogView:
         return int(time.monotonic() - self._started)
 
     def executed(self) -> str:
-        executed = self._reader.state().executed
-        return executed.format(",\n") if isinstance(executed, GtidSet) else str(executed or "")
+        return _as_variable(self._reader.state().executed)
 
     def binlog_state(self) -> str:
         executed = self._reader.state().executed
-        return executed.to_json() if isinstance(executed, MariadbState) else self.executed()
+        return "" if executed is None else executed.to_json()
 
     def purged(self) -> str:
-        purged = self._reader.purged()
-        return purged.format(",\n") if isinstance(purged, GtidSet) else str(purged or "")
+        return _as_variable(self._reader.purged())
 
     def log_files(self) -> Iterator[LogFile]:
         return (LogFile(file.name, file.end_pos) for file in self._reader.files())
@@ -166,3 +164,8 @@ class LogView:
 def _events_error(reason: str) -> MySQLError:
     """Return ER_ERROR_WHEN_EXECUTING_COMMAND in MySQL's wording."""
     return error(ErrorCode.ERROR_WHEN_EXECUTING_COMMAND, f"Error when executing command SHOW BINLOG EVENTS: {reason}")
+
+
+def _as_variable(gtids: ExecutedSet | None) -> str:
+    """Format GTIDs as a server's variables show them: MySQL breaks the line after each UUID."""
+    return gtids.format(",\n") if isinstance(gtids, GtidSet) else str(gtids or "")

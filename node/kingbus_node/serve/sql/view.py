@@ -129,7 +129,7 @@ class ServerView(Protocol):
         """Return the executed GTIDs: a GTID set for MySQL, a GTID position for MariaDB."""
 
     def binlog_state(self) -> str:
-        """Return MariaDB's @@gtid_binlog_state. For MySQL, return the same as `executed`."""
+        """Return MariaDB's @@gtid_binlog_state."""
 
     def purged(self) -> str:
         """Return MySQL's @@gtid_purged."""
