@@ -14,13 +14,13 @@ from kingbus_node import __version__
 from kingbus_node.admin import binlog_search, download
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.bodies import BootstrapRequest
+from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import (
     ArchiveStatus,
     Binlog,
     BinlogPosition,
-    BootstrapResult,
     Counters,
     Health,
     QueryConnections,

@@ -14,11 +14,12 @@ from typing import TypeVar
 from aiohttp import web
 
 from kingbus_node.admin import bodies
+from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
-from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, PurgeResult, RepairResult, Serving
+from kingbus_node.admin.views import BinlogPosition, Node, PurgeResult, RepairResult, Serving
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.state import Primary, PromotionResult

@@ -8,6 +8,7 @@ from typing import Any, Final
 from pydantic.json_schema import GenerateJsonSchema
 
 from kingbus_node.admin import bodies, views
+from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.failover.state import PromotionResult
 from kingbus_node.retention.disconnected_replicas import ReaderAtRisk
@@ -20,7 +21,7 @@ _PUBLISHED_NAMES: Final = {
     views.ArchiveStatus.__name__: "Archived",
     CopyProgress.__name__: "Copying",
     views.BinlogPosition.__name__: "Found",
-    views.BootstrapResult.__name__: "Founded",
+    BootstrapResult.__name__: "Founded",
     views.RepairResult.__name__: "Mended",
     views.HistorySample.__name__: "Moment",
     views.PurgeResult.__name__: "Purged",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from kingbus_node.admin import bodies
+from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.openapi import BINLOG, LINES, Route, document, flat_object
 from kingbus_node.admin.query_handlers import QueryHandlers
@@ -13,7 +14,6 @@ from kingbus_node.admin.views import (
     ArchiveStatus,
     Binlog,
     BinlogPosition,
-    BootstrapResult,
     HistorySample,
     Member,
     PurgeResult,

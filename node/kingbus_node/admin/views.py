@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Literal, Protocol
 
 from kingbus_node.admin.bodies import BootstrapRequest
+from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.findings import Finding
 from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.failover.history import LastFailover, LastPromotion
@@ -195,17 +196,6 @@ class Serving:
     source_server_id: int
     log: str
     filtered_users: Sequence[str] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class BootstrapResult:
-    """The result of bootstrapping a cluster."""
-
-    cluster_id: str
-    disk: str
-    fetching: bool = False
-    warnings: Sequence[str] = ()
-    progress: str = ""
 
 
 @dataclass(frozen=True, slots=True)

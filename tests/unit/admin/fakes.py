@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kingbus_node.admin.bodies import BootstrapRequest
+from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.views import (
     Binlog,
     BinlogPosition,
-    BootstrapResult,
     Counters,
     Gtid,
     Health,
