@@ -40,7 +40,7 @@ class PeerTimeoutError(Exception):
     """The peer neither sent nor read any data within the channel's timeout."""
 
 
-class Channel:
+class ClientChannel:
     """MySQL packets over a connected socket.
 
     `sequence` is the sequence number of the next outgoing packet (0..255). `send_packet` and `recv_packet` maintain it;

@@ -15,14 +15,14 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
+from kingbus_node.serve.channel import ClientChannel, DisconnectedError, PeerTimeoutError
 from kingbus_node.serve.charsets import decode_name, greeting_collation
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.login_throttle import LoginThrottle, RateLimitedLogger
 from kingbus_node.serve.memory import ConnectionMemory, MemoryBudget
 from kingbus_node.serve.sql.executor import SqlResult, SqlSession
-from kingbus_node.serve.sql.lexer import Dialect
+from kingbus_node.serve.sql.lexer import Grammar
 from kingbus_node.serve.sql.modes import greeting_flags
 from kingbus_node.serve.sql.privileges import Privilege, check
 from kingbus_node.serve.sql.variables import format_value
@@ -65,7 +65,7 @@ from kingbus_node.wire.handshake import (
 from kingbus_node.wire.resultset import Ok, eof_packet, err_packet, ok_packet, result_set_packets
 
 if TYPE_CHECKING:
-    from kingbus_node.serve.passthrough.session import PassThrough
+    from kingbus_node.serve.passthrough.relay import PassThrough
 
 logger = logging.getLogger(__name__)
 
@@ -104,10 +104,10 @@ class WorkerContext:
     require_tls: bool
     node: NodeServices
     unready_reason: Callable[[], str | None]
-    dump: Callable[[DumpRequest, ConnectionInfo, Channel], None]
+    dump: Callable[[DumpRequest, ConnectionInfo, ClientChannel], None]
     timeouts: Timeouts
     on_login: Callable[[ConnectionInfo, str | None], None]
-    pass_through: Callable[[SqlSession, Channel], PassThrough] | None = None
+    pass_through: Callable[[SqlSession, ClientChannel], PassThrough] | None = None
     throttle: LoginThrottle = field(default_factory=LoginThrottle)
     limited_log: RateLimitedLogger = field(default_factory=RateLimitedLogger)
     memory: MemoryBudget = field(default_factory=MemoryBudget)
@@ -117,14 +117,14 @@ class _QuitError(Exception):
     """Raised to end a session normally: the client quit, or its dump ended."""
 
 
-class Session:
+class ClientSession:
     """A client connection. `run` is for its own thread; `processlist_row`, `interrupt` and `abort` are thread-safe."""
 
     def __init__(self, sock: socket.socket, peer: tuple[str, int], connection_id: int, server: WorkerContext) -> None:
         self.info = ConnectionInfo(connection_id, host=peer[0], port=peer[1])
         self._server = server
         self._memory = ConnectionMemory(server.memory)
-        self._channel = Channel(sock, timeout=server.timeouts.connect, on_buffered=self._memory.set_usage)
+        self._channel = ClientChannel(sock, timeout=server.timeouts.connect, on_buffered=self._memory.set_usage)
         self._sql = SqlSession(self.info, server.view, server.node)
         self._capabilities = Capability(0)
         self._collation = 0  # the id that the client named at its last login
@@ -235,7 +235,7 @@ class Session:
             mariadb=view.mariadb,
             tls=context is not None,
             compression=view.compression_algorithms,
-            query_attributes=Dialect.of(view.version, mariadb=view.mariadb).version >= _QUERY_ATTRIBUTES_SINCE,
+            query_attributes=Grammar.of(view.version, mariadb=view.mariadb).version >= _QUERY_ATTRIBUTES_SINCE,
         )
         plugin = Plugin.NATIVE if view.mariadb else Plugin.CACHING_SHA2
         self._scramble = _new_scramble()

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kingbus_node.serve.calls import Backend, Dispatcher, SourceQuery, Storage, WorkerCommands
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
 from kingbus_node.serve.dump.dump import Dump, StopReason
@@ -35,7 +35,7 @@ from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
-from kingbus_node.serve.session import Session, Timeouts, WorkerContext
+from kingbus_node.serve.session import ClientSession, Timeouts, WorkerContext
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.logview import LogView
@@ -51,7 +51,7 @@ from kingbus_node.wire.commands import DumpRequest
 from kingbus_node.wire.errors import BinlogsPurgedError, ErrorCode, MySQLError, NotServingError, error, shutting_down
 
 if TYPE_CHECKING:
-    from kingbus_node.serve.passthrough.session import PassThrough
+    from kingbus_node.serve.passthrough.relay import PassThrough
 
 logger = logging.getLogger("kingbus_node.serve.worker")
 
@@ -112,7 +112,7 @@ class Worker:
         self._lease_expired = False
         self._tls = tls_context(options)
         self._registry = Registry(on_add=self._on_dump_start, on_remove=self._on_dump_end)
-        self._sessions: dict[int, Session] = {}
+        self._sessions: dict[int, ClientSession] = {}
         self._sessions_lock = threading.Lock()
         self._unserved: deque[int] = deque()  # connections that could not be started; sent with the next report
         self._stop_deadline: float | None = None
@@ -180,7 +180,7 @@ class Worker:
         try:
             if sock is None:
                 raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-            session = Session(sock, (host, port), conn_id, self._server)
+            session = ClientSession(sock, (host, port), conn_id, self._server)
             with self._sessions_lock:
                 self._sessions[conn_id] = session
             threading.Thread(target=self._serve, args=(session,), name=f"connection-{conn_id}", daemon=True).start()
@@ -193,7 +193,7 @@ class Worker:
                 sock.close()
             self._unserved.append(conn_id)  # sending may block on the core, and the main thread must not
 
-    def _serve(self, session: Session) -> None:
+    def _serve(self, session: ClientSession) -> None:
         try:
             session.run()
         finally:
@@ -232,8 +232,8 @@ class Worker:
     def _on_login(self, info: ConnectionInfo, database: str | None) -> None:
         self._core.notify(ConnectionTable.log_in, info.connection_id, info.user, database)
 
-    def _pass_through(self, sql: SqlSession, channel: Channel) -> PassThrough:
-        from kingbus_node.serve.passthrough.session import PassThrough, Services  # slow to import, and often unused
+    def _pass_through(self, sql: SqlSession, channel: ClientChannel) -> PassThrough:
+        from kingbus_node.serve.passthrough.relay import PassThrough, Services  # slow to import, and often unused
 
         conn_id = sql.info.connection_id
         services = Services(
@@ -273,7 +273,7 @@ class Worker:
             if dump.is_same_replica(uuid, server_id):
                 dump.request_stop(StopReason.DUPLICATE)
 
-    def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
+    def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: ClientChannel) -> None:
         code, reason, purged = 0, "", False
         try:
             if self._stop_deadline is not None or self._lease_error() is not None:

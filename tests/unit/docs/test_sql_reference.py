@@ -13,7 +13,7 @@ from unit.serve.fakes import FakeNeighbours, FakeView
 from kingbus_node.ingest import source_poll
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.sql import executor, expressions, statements, variable_tables
-from kingbus_node.serve.sql.lexer import Dialect
+from kingbus_node.serve.sql.lexer import Grammar
 from kingbus_node.wire.resultset import Ok, ResultSet
 
 EXAMPLES = {
@@ -144,6 +144,6 @@ def test_every_example_is_answered(mariadb):
 
 
 def test_every_kind_of_statement_has_an_example():
-    dialect = Dialect.of("10.11.19", mariadb=True)
-    shown = {type(statements.parse(one.encode(), dialect)) for group in EXAMPLES for one in group}
+    grammar = Grammar.of("10.11.19", mariadb=True)
+    shown = {type(statements.parse(one.encode(), grammar)) for group in EXAMPLES for one in group}
     assert shown == set(typing.get_args(statements.Statement))

@@ -16,10 +16,10 @@ from pymysql.connections import Connection
 from pymysql.cursors import Cursor
 from unit.serve.fakes import FakeNeighbours, FakeView
 
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY, RsaPair, ensure_keys
-from kingbus_node.serve.session import Session, Timeouts, WorkerContext
+from kingbus_node.serve.session import ClientSession, Timeouts, WorkerContext
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.serve.users import Users
 from kingbus_node.wire.commands import DumpRequest
@@ -71,13 +71,13 @@ class TestServer:
         require_tls: bool = False,
         unready: str | None = None,
         timeouts: Timeouts | None = None,
-        dump: Callable[[DumpRequest, ConnectionInfo, Channel], None] | None = None,
+        dump: Callable[[DumpRequest, ConnectionInfo, ClientChannel], None] | None = None,
     ) -> None:
         self.view = FakeView.of_mariadb() if mariadb else FakeView()
         self.neighbours = FakeNeighbours()
         self.dumps: list[tuple[DumpRequest, ConnectionInfo]] = []
         self.logins: list[str] = []
-        self.sessions: list[Session] = []
+        self.sessions: list[ClientSession] = []
         self.threads: list[threading.Thread] = []
         self._server = WorkerContext(
             view=self.view,
@@ -115,13 +115,13 @@ class TestServer:
                 sock, peer = self._listener.accept()
             except OSError:
                 return
-            session = Session(sock, peer, number, self._server)
+            session = ClientSession(sock, peer, number, self._server)
             self.sessions.append(session)
             thread = threading.Thread(target=session.run)
             self.threads.append(thread)
             thread.start()
 
-    def _record_dump(self, request: DumpRequest, state: ConnectionInfo, channel: Channel) -> None:
+    def _record_dump(self, request: DumpRequest, state: ConnectionInfo, channel: ClientChannel) -> None:
         self.dumps.append((request, state))
         channel.send_packet(b"\0an event")
         channel.send_packet(b"\xfe\0\0\x02\0")

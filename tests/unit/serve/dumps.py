@@ -17,7 +17,7 @@ from unit.serve.binlogs import Importer
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.serve.channel import Channel, DisconnectedError
+from kingbus_node.serve.channel import ClientChannel, DisconnectedError
 from kingbus_node.serve.connection_info import ConnectionInfo, UserValue
 from kingbus_node.serve.dump.dump import Dump
 from kingbus_node.serve.dump.registry import Registry
@@ -232,7 +232,7 @@ class ServedLog:
         state = ConnectionInfo(self._connections, user_variables=dict(variables), **info)
         if replica:
             state.registration = Registration(request.server_id, "", "", 3306, 0, 0)
-        channel = Channel(server_end, timeout=None)
+        channel = ClientChannel(server_end, timeout=None)
         channel.sequence = 1
         client = Client(client_end, self.registry, threading.Thread())
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
+from kingbus_node.serve.channel import ClientChannel, DisconnectedError, PeerTimeoutError
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY, ensure_keys
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.wire.compression import Algorithm, Compression
@@ -24,12 +24,12 @@ from kingbus_node.wire.errors import ErrorCode, MalformedError
 
 
 @contextlib.contextmanager
-def connected(timeout: float | None = 5.0) -> Iterator[tuple[Channel, socket.socket]]:
+def connected(timeout: float | None = 5.0) -> Iterator[tuple[ClientChannel, socket.socket]]:
     """Yield a channel and its peer's socket."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         peer = socket.create_connection(server.getsockname())
         ours, _ = server.accept()
-    channel = Channel(ours, timeout=timeout)
+    channel = ClientChannel(ours, timeout=timeout)
     peer.settimeout(10)
     try:
         yield channel, peer
@@ -155,7 +155,7 @@ def test_oversized_packet_is_refused() -> None:
         assert caught.value.code == ErrorCode.NET_PACKET_TOO_LARGE
 
 
-def received(channel: Channel) -> bytes:
+def received(channel: ClientChannel) -> bytes:
     """Return everything that the peer sends until it closes the connection."""
     data = b""
     deadline = time.monotonic() + 60

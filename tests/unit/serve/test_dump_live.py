@@ -20,7 +20,7 @@ from unit.store.samples import append
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
+from kingbus_node.serve.channel import ClientChannel, DisconnectedError, PeerTimeoutError
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.dump import StopReason
 from kingbus_node.serve.dump.live import LiveLoop
@@ -277,7 +277,7 @@ def test_stalled_dump_ends_after_net_write_timeout_or_when_it_is_stopped(log, de
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
     served, info = log.served, ConnectionInfo(1, user_variables=dict(CRC32), write_timeout=net_write_timeout)
     ours, theirs = socket.socketpair()
-    channel = Channel(ours, timeout=default)
+    channel = ClientChannel(ours, timeout=default)
     with ThreadPoolExecutor() as threads, ours, theirs:
         dump = threads.submit(
             run_dump, by_position(flags=0), info, channel, served.reader, served.settings, served.registry

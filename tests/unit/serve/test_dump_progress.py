@@ -21,7 +21,7 @@ from unit.store.samples import append
 
 from kingbus_node.binlog.constants import MAX_PACKET, EventType, Flavor
 from kingbus_node.binlog.scan import CONTINUATION
-from kingbus_node.serve.channel import Channel, DisconnectedError
+from kingbus_node.serve.channel import ClientChannel, DisconnectedError
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.registry import Registry
@@ -89,11 +89,11 @@ class Stream:
 
 def serve_in_thread(
     request: DumpRequest, reader: LogReader, registry: Registry
-) -> tuple[threading.Thread, Channel, socket.socket]:
+) -> tuple[threading.Thread, ClientChannel, socket.socket]:
     """Run a dump in a thread. An error that ends it is sent to the client, as a session would do."""
     ours, client = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
-    channel = Channel(ours, timeout=None)
+    channel = ClientChannel(ours, timeout=None)
     info = ConnectionInfo(1, user_variables={"source_binlog_checksum": b"CRC32"})
 
     def run() -> None:

@@ -10,24 +10,24 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus_node.serve.sql.lexer import (
-    Dialect,
+    Grammar,
     TokenKind,
     tokenize,
 )
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError
 
-MYSQL = Dialect.of("9.7.4-2", mariadb=False)
-MARIADB = Dialect.of("10.11.19-MariaDB-log", mariadb=True)
+MYSQL = Grammar.of("9.7.4-2", mariadb=False)
+MARIADB = Grammar.of("10.11.19-MariaDB-log", mariadb=True)
 
 
-def values(text: str, dialect: Dialect = MYSQL) -> list[str]:
-    return [token.value for token in tokenize(text, dialect)[:-1]]
+def values(text: str, grammar: Grammar = MYSQL) -> list[str]:
+    return [token.value for token in tokenize(text, grammar)[:-1]]
 
 
-def test_dialect_parses_version_for_executable_comments() -> None:
+def test_grammar_parses_version_for_executable_comments() -> None:
     assert (MYSQL.version, MARIADB.version) == (90704, 101119)
-    assert Dialect.of("weird", mariadb=False).version == 0
+    assert Grammar.of("weird", mariadb=False).version == 0
 
 
 @pytest.mark.parametrize(

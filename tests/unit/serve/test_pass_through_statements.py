@@ -6,14 +6,14 @@ import pytest
 
 from kingbus_node.serve.passthrough.scan import Syntax
 from kingbus_node.serve.passthrough.statements import Kind, plan
-from kingbus_node.serve.sql.lexer import Dialect
+from kingbus_node.serve.sql.lexer import Grammar
 from kingbus_node.wire.errors import MySQLError
 
 LONG_INSERT = "INSERT INTO t VALUES " + ",".join(["('kill me')"] * 20_000)
 
 
 def planned(statement):
-    return plan(statement.encode(), Dialect(mariadb=True, version=101119), lambda _: "7")
+    return plan(statement.encode(), Grammar(mariadb=True, version=101119), lambda _: "7")
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_timeouts_have_a_value_only_if_it_is_certain(statement, timeouts):
 
 def test_syntax_is_asked_for_only_if_it_decides():
     def sent(statement, ask_syntax):
-        return plan(statement, Dialect(mariadb=False, version=80400), lambda _: "7", ask_syntax=ask_syntax).statement
+        return plan(statement, Grammar(mariadb=False, version=80400), lambda _: "7", ask_syntax=ask_syntax).statement
 
     for statement in (rb"""INSERT INTO t VALUES (ROW_COUNT(), '{\"show\": 1}')""", "DO 'show', `表`".encode()):
         assert sent(statement, pytest.fail) == statement
@@ -128,18 +128,18 @@ def test_syntax_is_asked_for_only_if_it_decides():
 )
 def test_command_that_changes_its_own_syntax_is_refused(statement):
     with pytest.raises(MySQLError, match=r"1235.*Send that SET alone"):
-        plan(statement, Dialect(mariadb=False, version=80400), lambda _: "7")
+        plan(statement, Grammar(mariadb=False, version=80400), lambda _: "7")
 
 
 @pytest.mark.parametrize(("count", "value"), [(5000, "7"), (5, "7" * (1 << 20))], ids=["many", "large"])
 def test_node_values_cannot_inflate_a_statement(count, value):
     with pytest.raises(MySQLError, match="too many of the node's own values"):
-        plan(b"SELECT " + b",".join([b"@@port"] * count), Dialect(mariadb=False, version=80400), lambda _: value)
+        plan(b"SELECT " + b",".join([b"@@port"] * count), Grammar(mariadb=False, version=80400), lambda _: value)
 
 
 def test_no_backslash_escapes_is_respected():
     statement = rb"SELECT 'a\', @@port p, '; kill 1'"
-    result = plan(statement, Dialect(mariadb=False, version=80400), lambda _: "7", backslash_escapes=False)
+    result = plan(statement, Grammar(mariadb=False, version=80400), lambda _: "7", backslash_escapes=False)
     assert result.statement == rb"SELECT 'a\', (7) p, '; kill 1'"
 
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus_node.serve.channel import Channel, DisconnectedError
+from kingbus_node.serve.channel import ClientChannel, DisconnectedError
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.registry import Registry
@@ -33,7 +33,7 @@ class Dumps:
         info = ConnectionInfo(self._last_id)
         if uuid is not None:
             info.user_variables["replica_uuid"] = uuid.encode()
-        return Dump(info, Channel(ours, timeout=5), DumpRequest(DumpKind.GTID, 0, server_id, "", 4), 0.0)
+        return Dump(info, ClientChannel(ours, timeout=5), DumpRequest(DumpKind.GTID, 0, server_id, "", 4), 0.0)
 
     def close(self) -> None:
         for sock in self._sockets:

@@ -19,7 +19,7 @@ from unit.serve.clients import PASSWORD, Client, Keys, RawClient, TestServer
 
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve import login_throttle
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.session import Timeouts
 from kingbus_node.serve.sql.view import LogFile
@@ -484,7 +484,7 @@ def test_dump_receives_the_request_and_connection_info(server: TestServer) -> No
 
 
 def test_refused_dump_sends_its_error_to_the_client(keys: Keys) -> None:
-    def refuse(request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
+    def refuse(request: DumpRequest, info: ConnectionInfo, channel: ClientChannel) -> None:
         channel.send_packet(b"\0one event")
         raise error(1236, f"Could not find {request.file} for {info.user}")
 
@@ -568,7 +568,7 @@ def test_internal_error_is_logged_and_affects_only_its_connection(keys: Keys, ca
 def test_abort_ends_a_dump(keys: Keys) -> None:
     entered = threading.Event()
 
-    def endless(_: DumpRequest, __: ConnectionInfo, channel: Channel) -> None:
+    def endless(_: DumpRequest, __: ConnectionInfo, channel: ClientChannel) -> None:
         entered.set()
         while True:
             channel.send_packet(b"\0" + bytes(100_000))
@@ -719,7 +719,7 @@ def test_write_timeout_sends_no_error_after_a_partial_event(keys: Keys, tls: boo
     event = b"\0" + b"e" * 99
     given_up = threading.Event()
 
-    def stream(_: DumpRequest, __: ConnectionInfo, channel: Channel) -> None:
+    def stream(_: DumpRequest, __: ConnectionInfo, channel: ClientChannel) -> None:
         try:
             while True:
                 channel.send_packets([event] * 1000)

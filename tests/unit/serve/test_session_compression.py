@@ -10,7 +10,7 @@ import pytest
 from support.servers.passwords import native_response
 from unit.serve.clients import PASSWORD, Keys, RawClient, TestServer
 
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import DumpRequest
@@ -106,7 +106,7 @@ def test_requested_algorithm_is_used_and_zlib_wins_over_zstd(
 
 
 def test_dump_is_compressed(keys: Keys) -> None:
-    def many(_: DumpRequest, __: ConnectionInfo, channel: Channel) -> None:
+    def many(_: DumpRequest, __: ConnectionInfo, channel: ClientChannel) -> None:
         for number in range(300):
             channel.send_packet(b"\0" + b"%d" % number * 1000)
 

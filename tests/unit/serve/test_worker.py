@@ -19,7 +19,7 @@ from unit.serve.clients import USERS
 
 from kingbus_node.serve import users
 from kingbus_node.serve.calls import Dispatcher, WorkerCommands
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.dump.dump import Dump
@@ -136,7 +136,7 @@ def stream(number: int) -> Iterator[Dump]:
     """Yield a dump on an open connection."""
     ours, client = socket.socketpair()
     info = ConnectionInfo(number, user_variables={"replica_uuid": str(number).encode()})
-    with client, contextlib.closing(Channel(ours, timeout=None)) as channel:
+    with client, contextlib.closing(ClientChannel(ours, timeout=None)) as channel:
         yield Dump(info, channel, DumpRequest(DumpKind.FILE, 0, number, "", 4), 0.0)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.progress_table import private_cell
@@ -36,7 +36,7 @@ class Dump:
     """One client's binlog dump and its progress. Other threads only read it and call `request_stop`, unless `live`."""
 
     info: ConnectionInfo
-    channel: Channel
+    channel: ClientChannel
     request: DumpRequest
     started: float  # Unix seconds
     wakeup: Wakeup = field(default_factory=Wakeup)

@@ -17,7 +17,7 @@ import numpy.typing as npt
 from kingbus_node.binlog.constants import MAX_PACKET
 from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.binlog.stream import Reader
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.wire.compression import Buffer
 from kingbus_node.wire.packet import frame
 
@@ -52,7 +52,7 @@ class Outgoing:
 
     _before_event = b"\0"  # in a packet's payload
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: ClientChannel) -> None:
         self._channel = channel
         self._pending: list[Buffer] = []
 

@@ -19,7 +19,7 @@ from typing import Final
 import numpy as np
 
 from kingbus_node.binlog.constants import MAX_PACKET, EventType
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.dump.outgoing import Bytes, Offsets, Outgoing, Selection
 from kingbus_node.wire.errors import malformed
 
@@ -45,7 +45,7 @@ class SemiSyncOutgoing(Outgoing):
 
     _before_event = b"\0" + PREFIX
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: ClientChannel) -> None:
         super().__init__(channel)
         self._event_left = 0  # remaining payload bytes of the event that is being split again
         self._packet_left = 0  # how many of them fit in the current packet

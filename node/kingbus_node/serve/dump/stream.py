@@ -44,7 +44,7 @@ from kingbus_node.binlog.event import FormatDescription, Heartbeat
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.filtering.transactions import NoSuchPlaceError
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.dump import Dump, StopReason
@@ -128,7 +128,7 @@ class DumpSettings:
 def run_dump(
     request: DumpRequest,
     info: ConnectionInfo,
-    channel: Channel,
+    channel: ClientChannel,
     reader: LogReader,
     settings: DumpSettings,
     registry: Registry,

@@ -7,11 +7,11 @@ import re
 from typing import Final
 
 from kingbus_node.serve.passthrough.positions import Positions
+from kingbus_node.serve.passthrough.relay_connection import RelayConnection, RelayedResult
 from kingbus_node.serve.passthrough.scan import NODE_VARIABLES
 from kingbus_node.serve.passthrough.statements import Kind
-from kingbus_node.serve.passthrough.upstream import Result, Upstream
 from kingbus_node.serve.sql.executor import SqlSession
-from kingbus_node.serve.sql.lexer import Dialect, TokenKind, tokenize
+from kingbus_node.serve.sql.lexer import Grammar, TokenKind, tokenize
 from kingbus_node.serve.sql.privileges import Privilege, check, filter_grants, grants
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -37,18 +37,18 @@ _PASSWORD_HASH: Final = re.compile(rb" IDENTIFIED (?:BY PASSWORD '[^']*'|VIA .*?
 class NodeValues:
     """Rewrites one pass-through session's statements and results, so that they describe the node and not the source."""
 
-    def __init__(self, sql: SqlSession, upstream: Upstream, reader: LogReader, dialect: Dialect) -> None:
+    def __init__(self, sql: SqlSession, upstream: RelayConnection, reader: LogReader, grammar: Grammar) -> None:
         self._sql = sql
         self._upstream = upstream
-        self._dialect = dialect
+        self._grammar = grammar
         self.positions = Positions(reader, upstream)
 
     def evaluate(self, expression: str) -> str | None:
         """Return SQL to substitute for `expression`, or None to leave it unchanged. This is a `statements.Evaluate`."""
         if expression.upper().startswith("BINLOG_GTID_POS"):
-            if not self._dialect.mariadb:
+            if not self._grammar.mariadb:
                 return None
-            name = next(token for token in tokenize(expression, self._dialect) if token.kind is TokenKind.STRING)
+            name = next(token for token in tokenize(expression, self._grammar) if token.kind is TokenKind.STRING)
             source_name = self.positions.source_names.get(name.value)
             if source_name is not None:  # the log may not have reached that position yet
                 return expression[: name.start] + _literal(source_name.encode()) + expression[name.end :]
@@ -65,7 +65,7 @@ class NodeValues:
         asks with its own account, and the session selects the answer, which so gets its character set and status flags.
         """
         info = self._sql.info
-        if info.tables is None or not self._dialect.mariadb:
+        if info.tables is None or not self._grammar.mariadb:
             return statement
         check(info.privileges, "BINARY LOG STATUS", mariadb=True)
         columns = []
@@ -74,7 +74,7 @@ class NodeValues:
             columns.append(f"{literal} AS `{name}`")
         return f"SELECT {', '.join(columns)} LIMIT 1".encode()
 
-    def edit(self, kind: Kind, result: Result, statement: bytes | None) -> None:
+    def edit(self, kind: Kind, result: RelayedResult, statement: bytes | None) -> None:
         """Put the node's values into the source's `result` of a SHOW. `statement` is its text, or None if prepared."""
         if result.rows and b"\0" in (result.rows[0][0] or b""):
             text = (
@@ -93,7 +93,7 @@ class NodeValues:
             case _:
                 info = self._sql.info
                 granted = info.privileges & _REPLICATION_PRIVILEGES
-                own = grants(info.user, granted, require_tls=False, mariadb=self._dialect.mariadb) if granted else []
+                own = grants(info.user, granted, require_tls=False, mariadb=self._grammar.mariadb) if granted else []
                 own += filter_grants(info.user, info.tables)
                 result.rows = [[_without_replication(row[0] or b"")] for row in result.rows]
                 result.rows += [[line.encode("utf-8", "surrogateescape")] for line in own]
@@ -107,7 +107,7 @@ class NodeValues:
         served, offset = self.positions.translate((name or b"").decode("utf-8", "replace"), int(position or 0))
         return served.encode(), b"%d" % offset
 
-    def _translate_snapshot(self, result: Result) -> None:
+    def _translate_snapshot(self, result: RelayedResult) -> None:
         """Translate MariaDB's Binlog_snapshot_file and _position rows in place. `result` may have only one of them."""
         rows = {(row[0] or b"").lower(): row for row in result.rows}
         names = b"binlog_snapshot_file", b"binlog_snapshot_position"
@@ -121,7 +121,9 @@ class NodeValues:
             if name in rows:
                 rows[name][1] = value
 
-    def _replace_rows(self, result: Result, statement: bytes | None, unfiltered: bytes, names: frozenset[str]) -> None:
+    def _replace_rows(
+        self, result: RelayedResult, statement: bytes | None, unfiltered: bytes, names: frozenset[str]
+    ) -> None:
         """Replace the source's rows for the variables in `names` with the node's. `unfiltered` is the bare SHOW."""
 
         def name_of(row: list[Value]) -> str:

@@ -21,7 +21,7 @@ from typing import Final
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.serve.passthrough.upstream import Upstream
+from kingbus_node.serve.passthrough.relay_connection import RelayConnection
 from kingbus_node.source.errors import Diverged
 from kingbus_node.source.history import Fingerprint, check_fingerprint, check_identity
 from kingbus_node.source.metadata import source_identity
@@ -44,7 +44,7 @@ _GTID_VARIABLE: Final = re.compile(rb"(?i)gtid_(?:executed|binlog_pos|binlog_sta
 class Positions:
     """Translates the source's binlog positions into the node's, for one pass-through session."""
 
-    def __init__(self, reader: LogReader, upstream: Upstream) -> None:
+    def __init__(self, reader: LogReader, upstream: RelayConnection) -> None:
         self._reader = reader
         self._upstream = upstream
         self.source_names: dict[str, str] = {}

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kingbus_node.serve.passthrough.upstream import Upstream
+from kingbus_node.serve.passthrough.relay_connection import RelayConnection
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.modes import greeting_flags
 from kingbus_node.wire.capabilities import ServerStatus
@@ -26,7 +26,7 @@ _MAX_DUMP_VARIABLES: Final = 128
 class SessionSettings:
     """The settings of one session. Methods raise `ServerError` if the connection fails."""
 
-    def __init__(self, sql: SqlSession, upstream: Upstream) -> None:
+    def __init__(self, sql: SqlSession, upstream: RelayConnection) -> None:
         self._sql = sql
         self._upstream = upstream
         self._dump_variables: set[str] = set()

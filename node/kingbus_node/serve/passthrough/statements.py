@@ -18,7 +18,7 @@ from kingbus_node.serve.passthrough.scan import (
     may_change_syntax,
     possible_syntaxes,
 )
-from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, TooManyTokensError, tokenize
+from kingbus_node.serve.sql.lexer import Grammar, Token, TokenKind, TooManyTokensError, tokenize
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
@@ -70,7 +70,7 @@ _SHOW: Final[dict[str, Kind]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class StatementPlan:
     """The routing of one command: who answers it, and with which text."""
 
     kind: Kind
@@ -86,12 +86,12 @@ Evaluate = Callable[[str], str | None]
 
 def plan(
     statement: bytes,
-    dialect: Dialect,
+    grammar: Grammar,
     evaluate: Evaluate,
     *,
     backslash_escapes: bool = True,
     ask_syntax: Callable[[], Syntax] = Syntax,
-) -> Plan:
+) -> StatementPlan:
     """Decide whether the node or the source answers a command's text, which may be several statements.
 
     `ask_syntax` returns the session's syntax, and is called only if the decision depends on it. Raises `MySQLError` if
@@ -100,7 +100,7 @@ def plan(
     is_one_write = _WRITE.match(statement) is not None and b";" not in statement.rstrip(b"; \t\r\n")
     syntaxes = [] if is_one_write else possible_syntaxes(statement, backslash_escapes=backslash_escapes)
     if not syntaxes:
-        return Plan(Kind.SOURCE, statement)
+        return StatementPlan(Kind.SOURCE, statement)
     syntax = syntaxes[0]
     if len(syntaxes) > 1:
         syntax = ask_syntax()
@@ -108,24 +108,26 @@ def plan(
             text = "Kingbus cannot parse statements after a change of character set or sql_mode. Send that SET alone"
             raise error(ErrorCode.NOT_SUPPORTED_YET, text)
         if not concerns_node(statement, syntax):
-            return Plan(Kind.SOURCE, statement)
-    dialect = replace(dialect, backslash_escapes=syntax.backslash_escapes, ansi_quotes=syntax.ansi_quotes)
-    return _plan_parsed(statement, *_tokenize(statement, syntax, dialect), dialect, evaluate)
+            return StatementPlan(Kind.SOURCE, statement)
+    grammar = replace(grammar, backslash_escapes=syntax.backslash_escapes, ansi_quotes=syntax.ansi_quotes)
+    return _plan_parsed(statement, *_tokenize(statement, syntax, grammar), grammar, evaluate)
 
 
-def _tokenize(statement: bytes, syntax: Syntax, dialect: Dialect) -> tuple[str, list[Token]]:
+def _tokenize(statement: bytes, syntax: Syntax, grammar: Grammar) -> tuple[str, list[Token]]:
     """Return the statement in ASCII, and its tokens, whose offsets count bytes. Raises `MySQLError`."""
     if len(statement) > limits.STATEMENT:
         raise _too_long_error()
     with parse_lock(len(statement)):
         plain = syntax.to_ascii(statement)
         try:
-            return plain, tokenize(plain, dialect)
+            return plain, tokenize(plain, grammar)
         except TooManyTokensError:
             raise _too_long_error() from None
 
 
-def _plan_parsed(statement: bytes, plain: str, tokens: list[Token], dialect: Dialect, evaluate: Evaluate) -> Plan:
+def _plan_parsed(
+    statement: bytes, plain: str, tokens: list[Token], grammar: Grammar, evaluate: Evaluate
+) -> StatementPlan:
     text = statement.decode("ascii", "surrogateescape")
     parts = [_without_set_statement(part) for part in _split(tokens)]
     edits: list[tuple[int, int, str]] = []
@@ -137,22 +139,22 @@ def _plan_parsed(statement: bytes, plain: str, tokens: list[Token], dialect: Dia
         if stored and not _kills_or_purges(part):
             kind = Kind.SOURCE
         if kind is not Kind.SOURCE and len(parts) == 1:
-            return Plan(kind, statement)
+            return StatementPlan(kind, statement)
         if kind not in (Kind.SOURCE, Kind.WARNINGS):
             raise _not_alone_error(plain[part[0].start : part[-1].start][:64].strip())
         _refuse_nested(part)
         if stored:
             continue
-        _refuse_dynamic(part, dialect)
+        _refuse_dynamic(part, grammar)
         if part[0].is_word(*_READING) or part[0].is_operator("("):
-            for edit in _edits(text, plain, part, dialect, evaluate):
+            for edit in _edits(text, plain, part, grammar, evaluate):
                 edits.append(edit)
                 if len(edits) > _MAX_EDITS or sum(len(new) for _, _, new in edits) > limits.EDITED_RESULT:
                     raise error(ErrorCode.OUT_OF_RESOURCES, "The statement reads too many of the node's own values")
             timeouts.update(_timeouts(part))
     for start, end, replacement in sorted(edits, reverse=True):
         text = text[:start] + replacement + text[end:]
-    return Plan(Kind.SOURCE, text.encode("utf-8", "surrogateescape"), tuple(timeouts.items()), len(parts) > 1)
+    return StatementPlan(Kind.SOURCE, text.encode("utf-8", "surrogateescape"), tuple(timeouts.items()), len(parts) > 1)
 
 
 def _too_long_error() -> MySQLError:
@@ -213,16 +215,16 @@ def _refuse_nested(tokens: Sequence[Token]) -> None:
             raise _not_alone_error(_NESTED)
 
 
-def _refuse_dynamic(tokens: Sequence[Token], dialect: Dialect) -> None:
+def _refuse_dynamic(tokens: Sequence[Token], grammar: Grammar) -> None:
     """Raise `MySQLError` if the literal text of PREPARE or EXECUTE IMMEDIATE needs the node."""
     if not tokens[0].is_word("PREPARE", "EXECUTE"):
         return
-    escapes = dialect.backslash_escapes
-    syntax = Syntax(escapes, dialect.ansi_quotes)
+    escapes = grammar.backslash_escapes
+    syntax = Syntax(escapes, grammar.ansi_quotes)
     for token in itertools.takewhile(lambda token: not token.is_word("USING"), tokens):
         if token.kind is TokenKind.STRING:
             inner = token.value.encode("utf-8", "surrogateescape")
-            planned = plan(inner, dialect, lambda _: "NULL", backslash_escapes=escapes, ask_syntax=lambda: syntax)
+            planned = plan(inner, grammar, lambda _: "NULL", backslash_escapes=escapes, ask_syntax=lambda: syntax)
             if planned.kind not in (Kind.SOURCE, Kind.WARNINGS) or planned.statement != inner:
                 raise _not_alone_error("the statement in this dynamic SQL")
 
@@ -242,7 +244,7 @@ def _timeouts(tokens: Sequence[Token]) -> Iterator[tuple[str, int | None]]:
 
 
 def _edits(
-    text: str, plain: str, tokens: Sequence[Token], dialect: Dialect, evaluate: Evaluate
+    text: str, plain: str, tokens: Sequence[Token], grammar: Grammar, evaluate: Evaluate
 ) -> Iterator[tuple[int, int, str]]:
     """Yield (start, end, new text) edits that substitute the node's values, with aliases that keep the column names."""
     replaced = []
@@ -255,15 +257,15 @@ def _edits(
         if any(first <= at <= last for at in replaced) and not _has_alias(tokens[first : last + 1]):
             start, end = tokens[first].start, tokens[last].end
             if number == 0 or end - start <= _MAX_DERIVED_NAME:
-                yield end, end, f" AS '{_label(text[start:end], plain[start:end], dialect)}'"
+                yield end, end, f" AS '{_label(text[start:end], plain[start:end], grammar)}'"
 
 
-def _label(text: str, plain: str, dialect: Dialect) -> str:
+def _label(text: str, plain: str, grammar: Grammar) -> str:
     """Return the column name for an expression, to go between single quotes. `plain` is `text` in ASCII.
 
     Between backticks, MariaDB would garble characters whose second byte is that of a backtick.
     """
-    doubled = "'\\" if dialect.backslash_escapes else "'"
+    doubled = "'\\" if grammar.backslash_escapes else "'"
     end = min(len(text), limits.COLUMN_NAME)
     while 0 < end < len(text) and (text[end - 1] != plain[end - 1] or text[end - 1].isspace()):
         end -= 1  # keep whole characters

@@ -14,9 +14,9 @@ from kingbus_node.serve.connection_info import UserValue
 from kingbus_node.serve.memory import parse_lock
 from kingbus_node.serve.sql.datetimes import to_unix_seconds
 from kingbus_node.serve.sql.expressions import evaluate, select
-from kingbus_node.serve.sql.lexer import Dialect
+from kingbus_node.serve.sql.lexer import Grammar
 from kingbus_node.serve.sql.privileges import Privilege
-from kingbus_node.serve.sql.session import (
+from kingbus_node.serve.sql.session_state import (
     COUNT_VARIABLES,
     INTERRUPTED,
     Diagnostic,
@@ -69,7 +69,7 @@ class SqlSession(SessionState):
         escapes = ServerStatus.NO_BACKSLASH_ESCAPES not in self.status
         try:
             with parse_lock(len(statement)):
-                parsed = parse(statement, Dialect.of(view.version, mariadb=view.mariadb, backslash_escapes=escapes))
+                parsed = parse(statement, Grammar.of(view.version, mariadb=view.mariadb, backslash_escapes=escapes))
             if isinstance(parsed, ShowWarnings):
                 return show_warnings(self, parsed)
             if not (isinstance(parsed, Select) and (view.mariadb or all(map(_is_diagnostic_count, parsed.items)))):

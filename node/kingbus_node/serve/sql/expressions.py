@@ -14,7 +14,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.connection_info import UserValue
 from kingbus_node.serve.memory import parse_lock
 from kingbus_node.serve.sql.datetimes import to_unix_seconds
-from kingbus_node.serve.sql.session import COUNT_VARIABLES, SessionState
+from kingbus_node.serve.sql.session_state import COUNT_VARIABLES, SessionState
 from kingbus_node.serve.sql.statements import Call, Default, Expression, Literal, Select, SystemVariable, UserVariable
 from kingbus_node.serve.sql.variables import format_value
 from kingbus_node.store.source_variables import VariableValue

@@ -52,8 +52,11 @@ class Token:
 
 
 @dataclass(frozen=True, slots=True)
-class Dialect:
-    """A flavor and version of SQL. `version` is written as in executable comments: 90704 for 9.7.4."""
+class Grammar:
+    """The rules by which the node reads a client's SQL: those of the source's flavor and version, and of sql_mode.
+
+    `version` is written as in executable comments: 90704 for 9.7.4.
+    """
 
     mariadb: bool
     version: int
@@ -66,14 +69,14 @@ class Dialect:
         return "MariaDB" if self.mariadb else "MySQL"
 
     @classmethod
-    def of(cls, version: str, *, mariadb: bool, backslash_escapes: bool = True) -> Dialect:
-        """Return the dialect of a server with this version string."""
+    def of(cls, version: str, *, mariadb: bool, backslash_escapes: bool = True) -> Grammar:
+        """Return the grammar of a server with this version string."""
         numbers = [int(part) for part in re.findall(r"\d{1,4}", version)[:3]]
         major, minor, patch = [*numbers, 0, 0, 0][:3]
         return cls(mariadb, major * 10000 + minor * 100 + patch, backslash_escapes)
 
     def executes(self, maria_only: bool, version: int) -> bool:
-        """Return whether this dialect executes the content of an executable comment."""
+        """Return whether this grammar executes the content of an executable comment."""
         if maria_only and not self.mariadb:
             return False
         if self.mariadb and not maria_only and 50700 <= version <= 99999:
@@ -122,14 +125,14 @@ _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "\x1a", "%": "\\%", "_": "\\_"}
 
 
-def syntax_error(text: str, at: int, dialect: Dialect) -> MySQLError:
+def syntax_error(text: str, at: int, grammar: Grammar) -> MySQLError:
     """Return ER_PARSE_ERROR in the real servers' wording, quoting the text from `at` on."""
     near = text[at : at + 80].encode("utf-8", "surrogateescape").decode("utf-8", "replace")
     line = text.count("\n", 0, at) + 1
     return error(
         ErrorCode.PARSE,
         "You have an error in your SQL syntax; check the manual that corresponds to your "
-        f"{dialect.product} server version for the right syntax to use near '{near}' at line {line}",
+        f"{grammar.product} server version for the right syntax to use near '{near}' at line {line}",
     )
 
 
@@ -142,52 +145,52 @@ def unquote(raw: str, *, escapes: bool) -> str:
     return _ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[1]), inner)
 
 
-def tokenize(text: str, dialect: Dialect) -> list[Token]:
+def tokenize(text: str, grammar: Grammar) -> list[Token]:
     """Return the tokens of `text`, ending with an END token. Raises error 1064 for invalid input."""
     tokens: list[Token] = []
     at = 0
     inside_code = False
-    pattern = _token_pattern(dialect.backslash_escapes, dialect.ansi_quotes)
+    pattern = _token_pattern(grammar.backslash_escapes, grammar.ansi_quotes)
     while at < len(text):
         match = pattern.match(text, at)
         if match is None:
-            raise syntax_error(text, at, dialect)
+            raise syntax_error(text, at, grammar)
         if len(tokens) >= limits.TOKENS:
-            refusal = syntax_error(text, at, dialect)
+            refusal = syntax_error(text, at, grammar)
             raise TooManyTokensError(refusal.code, refusal.sqlstate, refusal.message)
         start, at = at, match.end()
         group = match.lastgroup
         if group == "space":
             continue
         if match["comment"] is not None:
-            at, entered = _comment(text, match, dialect)
+            at, entered = _comment(text, match, grammar)
             inside_code = inside_code or entered
             continue
         if group == "close":
             if not inside_code:
                 if not text.startswith("*", at):  # or else a comment starts, as in COUNT(*/* all */)
-                    raise syntax_error(text, start, dialect)
+                    raise syntax_error(text, start, grammar)
                 at = start + 1
                 tokens.append(Token(TokenKind.OPERATOR, "*", start, at))
             inside_code = False
             continue
-        tokens.append(_token(str(group), match[0], start, at, dialect.backslash_escapes))
+        tokens.append(_token(str(group), match[0], start, at, grammar.backslash_escapes))
     if inside_code:
-        raise syntax_error(text, len(text), dialect)
+        raise syntax_error(text, len(text), grammar)
     tokens.append(Token(TokenKind.END, "", len(text), len(text)))
     return tokens
 
 
-def _comment(text: str, match: re.Match[str], dialect: Dialect) -> tuple[int, bool]:
+def _comment(text: str, match: re.Match[str], grammar: Grammar) -> tuple[int, bool]:
     """Return the offset at which to continue after a comment opens, and whether its content is code."""
     at = match.end()
     if match["code"]:
         number = _VERSION.match(text, at)
-        if dialect.executes(bool(match["maria"]), int(number[0]) if number else 0):
+        if grammar.executes(bool(match["maria"]), int(number[0]) if number else 0):
             return (number.end() if number else at), True
     end = text.find("*/", match.start() + 2)
     if end < 0:
-        raise syntax_error(text, match.start(), dialect)
+        raise syntax_error(text, match.start(), grammar)
     return end + 2, False
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kingbus_node.serve.sql.privileges import Privilege, filter_grants, grants
 from kingbus_node.serve.sql.replica_status import replica_status
-from kingbus_node.serve.sql.session import SessionState
+from kingbus_node.serve.sql.session_state import SessionState
 from kingbus_node.serve.sql.statements import (
     Combined,
     Comparison,

@@ -12,7 +12,7 @@ from decimal import Decimal
 from typing import Final, TypeVar
 
 from kingbus_node.serve.sql.datetimes import UNIT_SECONDS
-from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, syntax_error, tokenize
+from kingbus_node.serve.sql.lexer import Grammar, Token, TokenKind, syntax_error, tokenize
 from kingbus_node.serve.sql.privileges import access_denied
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -283,18 +283,18 @@ _BARE_FUNCTIONS: Final = frozenset(
 _AFTER_ITEM: Final = ("FROM", "LIMIT", "INTO", "WHERE", "ORDER", "GROUP", "HAVING", "UNION", "FOR", "LOCK")
 
 
-def read_only_error(dialect: Dialect) -> MySQLError:
+def read_only_error(grammar: Grammar) -> MySQLError:
     """Return ER_OPTION_PREVENTS_STATEMENT as a server with read_only sends it."""
     return error(
         ErrorCode.OPTION_PREVENTS_STATEMENT,
-        f"The {dialect.product} server is running with the --read-only option so it cannot execute this statement",
+        f"The {grammar.product} server is running with the --read-only option so it cannot execute this statement",
     )
 
 
-def parse(statement: bytes, dialect: Dialect) -> Statement:
+def parse(statement: bytes, grammar: Grammar) -> Statement:
     """Parse one statement, with an optional semicolon. Raises `MySQLError` if it is invalid or unsupported."""
     text = statement.decode("utf-8", "surrogateescape")
-    return _Parser(text, tokenize(text, dialect), dialect).statement()
+    return _Parser(text, tokenize(text, grammar), grammar).statement()
 
 
 def to_bytes(text: str) -> bytes:
@@ -303,10 +303,10 @@ def to_bytes(text: str) -> bytes:
 
 
 class _Parser:
-    def __init__(self, text: str, tokens: list[Token], dialect: Dialect) -> None:
+    def __init__(self, text: str, tokens: list[Token], grammar: Grammar) -> None:
         self._text = text
         self._tokens = tokens
-        self._dialect = dialect
+        self._grammar = grammar
         self._at = 0
         self._depth = 0
 
@@ -323,7 +323,7 @@ class _Parser:
         return token
 
     def _error(self) -> MySQLError:
-        return syntax_error(self._text, self._token.start, self._dialect)
+        return syntax_error(self._text, self._token.start, self._grammar)
 
     def _is(self, kind: TokenKind) -> bool:
         return self._token.kind is kind
@@ -414,11 +414,11 @@ class _Parser:
             case "START" if self._take("TRANSACTION"):
                 return NoOp()
             case word if word in _READ_ONLY:
-                raise read_only_error(self._dialect)
+                raise read_only_error(self._grammar)
             case word if word in _ADMINISTRATION:
-                raise access_denied(*_ADMINISTRATION[word], mariadb=self._dialect.mariadb)
+                raise access_denied(*_ADMINISTRATION[word], mariadb=self._grammar.mariadb)
             case _:
-                raise syntax_error(self._text, start.start, self._dialect)
+                raise syntax_error(self._text, start.start, self._grammar)
         self._end()
         return parsed
 
@@ -468,18 +468,18 @@ class _Parser:
         return Item(expression, name[: limits.COLUMN_NAME])
 
     def _set(self) -> Statement:
-        if self._dialect.mariadb and self._take("STATEMENT"):
+        if self._grammar.mariadb and self._take("STATEMENT"):
             return self._set_statement()
         scope = self._token
         if scope.is_word(*_SCOPES) and self._tokens[self._at + 1].is_word("TRANSACTION"):
             self._next()
         if self._token.is_word("TRANSACTION"):
             if scope.is_word("GLOBAL"):
-                raise access_denied("SUPER or SYSTEM_VARIABLES_ADMIN", "SUPER", mariadb=self._dialect.mariadb)
+                raise access_denied("SUPER or SYSTEM_VARIABLES_ADMIN", "SUPER", mariadb=self._grammar.mariadb)
             characteristics = self._set_transaction()
             return characteristics if scope.is_word("SESSION", "LOCAL") else NoOp()
         if self._token.is_word("PASSWORD", "ROLE", "DEFAULT", "RESOURCE"):
-            raise read_only_error(self._dialect)
+            raise read_only_error(self._grammar)
         return SetVariables(self._list(lambda: self._names() or self._assignment()))
 
     def _names(self) -> SetNames | None:
@@ -509,7 +509,7 @@ class _Parser:
     def _set_transaction(self) -> SetVariables:
         """Parse ``TRANSACTION characteristic, ...`` into assignments to the variables that report them."""
         self._next()
-        prefix = "tx" if self._dialect.mariadb else "transaction"
+        prefix = "tx" if self._grammar.mariadb else "transaction"
         assignments: list[Assignment] = []
         while not assignments or self._take_operator(","):
             if self._expect("ISOLATION", "READ") == "READ":
@@ -654,7 +654,7 @@ class _Parser:
 
     def _show_replica(self, *, new_keywords: bool) -> Statement:
         """Parse the rest of SHOW REPLICA or SHOW SLAVE. MariaDB also accepts a connection name before STATUS."""
-        named = self._dialect.mariadb and self._token.kind is TokenKind.STRING
+        named = self._grammar.mariadb and self._token.kind is TokenKind.STRING
         channel = self._string() if named else ""
         if self._expect("STATUS", "HOSTS") == "HOSTS":
             if named:
@@ -679,7 +679,7 @@ class _Parser:
             elif self._take("OFFSET"):
                 offset = self._integer()
             if count == 0:  # LIMIT 0 returns all events on MySQL and one on MariaDB
-                count = 1 if self._dialect.mariadb else None
+                count = 1 if self._grammar.mariadb else None
         return ShowBinlogEvents(file, position, offset, count)
 
     def _skip_limit(self) -> None:
@@ -796,14 +796,14 @@ class _Parser:
             return Literal(int(upper == "TRUE"))
         if upper.startswith("_") and self._token.kind is TokenKind.STRING:  # a charset introducer, _utf8mb4'x'
             return Literal(to_bytes(self._string()))
-        if upper in _AFTER_ITEM or (token.value.startswith("$") and not self._dialect.mariadb):
+        if upper in _AFTER_ITEM or (token.value.startswith("$") and not self._grammar.mariadb):
             self._at -= 1  # $ starts a dollar-quoted string in MySQL 9; either error quotes from this word on
             raise self._error()
         raise error(ErrorCode.BAD_FIELD, f"Unknown column '{token.value}' in '{self._clause('field list', 'SELECT')}'")
 
     def _clause(self, mysql: str, mariadb: str) -> str:
         """Return the flavor's name for the clause in an "Unknown column" error."""
-        return mariadb if self._dialect.mariadb else mysql
+        return mariadb if self._grammar.mariadb else mysql
 
 
 def _scope(word: str) -> str:

@@ -18,17 +18,17 @@ from typing import Final
 
 from kingbus_node.dbserver.client.connection import ClientLogin
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.charsets import UTF8MB4_GENERAL_CI
 from kingbus_node.serve.passthrough.binlog_access import ReadsBinlogError, check_account
 from kingbus_node.serve.passthrough.node_values import NodeValues
+from kingbus_node.serve.passthrough.relay_connection import RelayConnection
 from kingbus_node.serve.passthrough.route import Route, UnavailableError
 from kingbus_node.serve.passthrough.scan import Syntax
 from kingbus_node.serve.passthrough.settings import SessionSettings
-from kingbus_node.serve.passthrough.statements import Evaluate, Kind, Plan, plan
-from kingbus_node.serve.passthrough.upstream import Upstream
+from kingbus_node.serve.passthrough.statements import Evaluate, Kind, StatementPlan, plan
 from kingbus_node.serve.sql.executor import SqlSession
-from kingbus_node.serve.sql.lexer import Dialect
+from kingbus_node.serve.sql.lexer import Grammar
 from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.serve.users import QueryAccount
 from kingbus_node.store.reader import LogReader
@@ -89,17 +89,17 @@ class Services:
 class PassThrough:
     """Relays one client session's commands to the source. Other threads may call only `release_if_closed`."""
 
-    def __init__(self, sql: SqlSession, channel: Channel, services: Services) -> None:
+    def __init__(self, sql: SqlSession, channel: ClientChannel, services: Services) -> None:
         """`sql` answers the statements that stay on the node."""
         self._sql = sql
         self._channel = channel
         self._services = services
-        self._dialect = Dialect.of(services.view.version, mariadb=services.view.mariadb)
+        self._grammar = Grammar.of(services.view.version, mariadb=services.view.mariadb)
         self._attributes = False
-        self._upstream: Upstream | None = None
+        self._upstream: RelayConnection | None = None
         self._node_values: NodeValues
         self._settings: SessionSettings
-        self._prepared: dict[bytes, Plan] = {}  # by statement id: those that need more than relaying
+        self._prepared: dict[bytes, StatementPlan] = {}  # by statement id: those that need more than relaying
         self._has_slot = False
         self._offline_reason = ""
         self._account_checked = False  # for a filtered user
@@ -120,7 +120,7 @@ class PassThrough:
         """
         self._attributes = bool(capabilities & Capability.QUERY_ATTRIBUTES)
         flags = capabilities & _RELAYED_FLAGS
-        if greeted is None and self._dialect.mariadb:
+        if greeted is None and self._grammar.mariadb:
             flags &= ~_FIRST_LOGIN_FLAGS
         at_login = collation if collation <= 0xFF else 0  # a login has one byte for it, and 0 is the server's default
         if not account.user.isascii():  # the source reads the name in the login's character set
@@ -135,7 +135,7 @@ class PassThrough:
             logger.warning("connection %d of %s cannot query the source: %s", info.connection_id, info.user, problem)
             return
         self._has_slot = True
-        self._node_values = NodeValues(self._sql, upstream, self._services.reader, self._dialect)
+        self._node_values = NodeValues(self._sql, upstream, self._services.reader, self._grammar)
         self._settings = SessionSettings(self._sql, upstream)
         with self._fatal_on_source_error():
             self._settings.start(None if at_login == collation else collation)
@@ -144,15 +144,15 @@ class PassThrough:
             if database is not None:
                 upstream.collect(bytes((Command.INIT_DB,)) + database, self._check_client)
 
-    def _log_in(self, route: Route, login: ClientLogin) -> Upstream:
+    def _log_in(self, route: Route, login: ClientLogin) -> RelayConnection:
         if self._sql.info.tables is None:
-            return Upstream.connect(route, login)
+            return RelayConnection.connect(route, login)
         # The check needs a session of its own, and must come first: a session keeps the global privileges of its login.
         plain = ClientLogin(login.user, login.password, 0, UTF8MB4_GENERAL_CI)
-        with contextlib.closing(Upstream.connect(route, plain)) as first:
+        with contextlib.closing(RelayConnection.connect(route, plain)) as first:
             check_account(first)
         self._account_checked = True
-        return Upstream(route, first.endpoint, login)
+        return RelayConnection(route, first.endpoint, login)
 
     def reset(self) -> None:
         """Finish COM_RESET_CONNECTION, after the source and the node have executed it."""
@@ -228,7 +228,7 @@ class PassThrough:
     def _check_offline(self, statement: bytes) -> None:
         escapes = ServerStatus.NO_BACKSLASH_ESCAPES not in self._sql.status
         self._node_answered_last = (
-            plan(statement, self._dialect, lambda _: None, backslash_escapes=escapes).kind is Kind.NODE
+            plan(statement, self._grammar, lambda _: None, backslash_escapes=escapes).kind is Kind.NODE
         )
         if not self._node_answered_last and (
             not _OFFLINE_ALLOWED.match(statement) or _OFFLINE_REFUSED.search(statement)
@@ -250,7 +250,7 @@ class PassThrough:
                 self._upstream.busy = False  # there is nothing left to interrupt
             raise _fatal_error(f"Kingbus lost its query connection: {exc}. Reconnect to try again") from exc
 
-    def _plan(self, upstream: Upstream, statement: bytes, evaluate: Evaluate) -> Plan:
+    def _plan(self, upstream: RelayConnection, statement: bytes, evaluate: Evaluate) -> StatementPlan:
         def ask_syntax() -> Syntax:
             values = upstream.values("@@SESSION.character_set_client", "@@SESSION.sql_mode")
             return Syntax.of(*((value or b"").decode() for value in values))
@@ -258,9 +258,9 @@ class PassThrough:
         self._node_values.positions.check_statement(statement)
         self._settings.notice(statement)
         escapes = not upstream.status & ServerStatus.NO_BACKSLASH_ESCAPES
-        return plan(statement, self._dialect, evaluate, backslash_escapes=escapes, ask_syntax=ask_syntax)
+        return plan(statement, self._grammar, evaluate, backslash_escapes=escapes, ask_syntax=ask_syntax)
 
-    def _query(self, upstream: Upstream, payload: bytes) -> bool:
+    def _query(self, upstream: RelayConnection, payload: bytes) -> bool:
         statement = parse_query(payload[1:], attributes=self._attributes)
         planned = self._plan(upstream, statement, self._node_values.evaluate)
         if planned.kind is Kind.NODE or (planned.kind is Kind.WARNINGS and self._node_answered_last):
@@ -273,7 +273,7 @@ class PassThrough:
         self._run(upstream, payload[: len(payload) - len(statement)] + planned.statement, planned)
         return True
 
-    def _run(self, upstream: Upstream, command: bytes, planned: Plan) -> None:
+    def _run(self, upstream: RelayConnection, command: bytes, planned: StatementPlan) -> None:
         """Run COM_QUERY or COM_STMT_EXECUTE at the source."""
         self._node_answered_last = False
         if planned.kind in (Kind.SOURCE, Kind.WARNINGS):
@@ -290,7 +290,7 @@ class PassThrough:
         self._node_values.edit(planned.kind, result, None if binary else planned.statement)
         self._channel.send_packets(result.packets())
 
-    def _prepare(self, upstream: Upstream, payload: bytes) -> None:
+    def _prepare(self, upstream: RelayConnection, payload: bytes) -> None:
         def evaluate(expression: str) -> str | None:
             if "gtid" in expression.lower():  # the value would be frozen at the time of PREPARE
                 raise _not_preparable_error()
@@ -306,7 +306,7 @@ class PassThrough:
         self._prepared[packets[0][1:5]] = replace(planned, statement=b"")
         self._channel.send_packets(packets)
 
-    def _relay(self, upstream: Upstream, command: bytes) -> None:
+    def _relay(self, upstream: RelayConnection, command: bytes) -> None:
         self._node_answered_last = False
         started = False
         try:

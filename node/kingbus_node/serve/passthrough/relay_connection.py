@@ -56,7 +56,7 @@ _SESSION_FLAGS: Final = (
 
 
 @dataclass(slots=True)
-class Result:
+class RelayedResult:
     """A small result set from the source, whose rows may be edited before the client gets it."""
 
     head: list[bytes]
@@ -69,7 +69,7 @@ class Result:
         return [*self.head, *map(encode_binary_row if self.binary else row_packet, self.rows), self.end]
 
 
-class Upstream(Queries):
+class RelayConnection(Queries):
     """A connection that is logged in to the current source. Network failures raise `ServerError`.
 
     The client chooses the session's character set, so the methods deal in bytes, except for those of `Queries`.
@@ -102,7 +102,7 @@ class Upstream(Queries):
             raise
 
     @classmethod
-    def connect(cls, route: Route, login: ClientLogin) -> Upstream:
+    def connect(cls, route: Route, login: ClientLogin) -> RelayConnection:
         """Connect to the first endpoint that leads to the source. Raises `UnavailableError`."""
         if login.user in route.reserved_users:
             raise UnavailableError(reserved_user_message(login.user))
@@ -168,17 +168,17 @@ class Upstream(Queries):
             raise parse_error(packets[-1])
         return packets
 
-    def result(self, packets: list[bytes], *, binary: bool = False) -> Result:
+    def result(self, packets: list[bytes], *, binary: bool = False) -> RelayedResult:
         """Decode what `collect` returned for a statement with one result set of at most 250 columns."""
         rows = 1 + packets[0][0] + (0 if self._login.flags & Capability.DEPRECATE_EOF else 1)
         values = [parse_binary_row(row, packets[0][0]) if binary else parse_row(row) for row in packets[rows:-1]]
-        return Result(packets[:rows], values, packets[-1], binary)
+        return RelayedResult(packets[:rows], values, packets[-1], binary)
 
     def fetch(self, sql: str) -> list[list[Value]]:
         """Run a short statement at the source for the node's own use, and return its rows. Raises `MySQLError`."""
         return self._run(sql).rows
 
-    def _run(self, sql: str) -> Result:
+    def _run(self, sql: str) -> RelayedResult:
         deadline = time.monotonic() + _QUERY_SECONDS
 
         def on_wait() -> None:
@@ -187,7 +187,7 @@ class Upstream(Queries):
 
         no_attributes = b"\0\1" if self._login.flags & Capability.QUERY_ATTRIBUTES else b""
         packets = self.collect(bytes((Command.QUERY,)) + no_attributes + sql.encode(), on_wait)
-        return Result([], [], packets[0], binary=False) if packets[0][0] == OK else self.result(packets)
+        return RelayedResult([], [], packets[0], binary=False) if packets[0][0] == OK else self.result(packets)
 
     def values(self, *expressions: str) -> list[Value]:
         """Return the values of at most 250 expressions, unconverted. This resets the session's ROW_COUNT()."""
@@ -228,7 +228,7 @@ class Upstream(Queries):
     def cancel(self) -> None:
         """Interrupt the running statement, over a second connection. A failure is logged."""
         try:
-            with contextlib.closing(Upstream(self.route, self.endpoint, self._login)) as other:
+            with contextlib.closing(RelayConnection(self.route, self.endpoint, self._login)) as other:
                 age = int(time.monotonic() - self._opened)
                 uptime = other.fetch("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]
                 if int(uptime or 0) + 1 >= age:  # after a restart, our id may belong to another session
