@@ -13,7 +13,7 @@ from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, HealthState, Member, Status
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.failover.monitor import MAX_LAG
-from kingbus_node.failover.outlook import BEHIND, ServerHealth
+from kingbus_node.failover.outlook import BEHIND, ServerHealth, rewind_first
 from kingbus_node.failover.protection import Reason
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED_AFTER
@@ -214,7 +214,7 @@ def _source_advice(status: Status) -> str:
     if status.source.state == "refused" and status.source.cause != Cause.TRANSACTIONS_MISSING:
         return ""  # the server responds: its login or settings need fixing, or the error gives the remedy
     if status.protected is not None and status.protected.state != "off":
-        return "To fail over, run `kingbus source promote`"
+        return f"To fail over, run {rewind_first(status.servers)}`kingbus source promote`"
     return "If another server is the source now, run `kingbus source switch HOST:PORT`"
 
 
