@@ -35,7 +35,7 @@ from kingbus_node.source import settings
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import RetryLaterError
-from kingbus_node.store.metadata import Changes, Metadata, Settings
+from kingbus_node.store.metadata import Changes, Metadata, StoredSettings
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -209,7 +209,7 @@ class AdminCommands:
             time.sleep(_POLL_INTERVAL)
 
     def _change_settings(
-        self, what: str, make: Callable[[Metadata], Settings], also: Changes | None = None
+        self, what: str, make: Callable[[Metadata], StoredSettings], also: Changes | None = None
     ) -> LeaderTerm:
         """Commit and apply the source settings that `make` derives from the log's metadata, together with the changes
         `also`. Return the leader term.

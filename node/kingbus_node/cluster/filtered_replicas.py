@@ -37,14 +37,14 @@ class Filtered:
 
 
 def replica_id(identity: str) -> str:
-    """Convert a server's `SourceInfo.identity` to its `ReplicaReport.identity`, the ID in `kingbus replicas list`."""
+    """Convert a server's `ServerIdentity.key` to its `ReplicaReport.identity`, the ID in `kingbus replicas list`."""
     return identity.replace("server_id:", "server-").removeprefix("uuid:").lower()
 
 
 def find_filtered(
     metadata: Metadata, identity: str, channel_users: Collection[str] = (), filtered_users: Collection[str] = ()
 ) -> Filtered | None:
-    """Return why the server with this `SourceInfo.identity` is a filtered replica; None if it is not known to be one.
+    """Return why the server with this `ServerIdentity.key` is a filtered replica; None if it is not known to be one.
     `channel_users` are those with which it is configured to replicate from this cluster.
     """
     replica = replica_id(identity)

@@ -39,7 +39,7 @@ from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import Archive, Changes, Metadata, Part
+from kingbus_node.store.metadata import Changes, Metadata, Part, StoredArchive
 from kingbus_node.store.state import (
     LogState,
 )
@@ -215,7 +215,7 @@ def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveC
     make it writable. If that is possible, replication stays stopped until an administrator names the source.
     """
     parts = [*(part for part in catalog.parts if part.first <= end.index), Part(secrets.token_hex(8), end.index + 1)]
-    metadata = Metadata.archive.to(Archive(cluster, parts)) | Metadata.cluster_uuid.to(str(uuid.uuid4()))
+    metadata = Metadata.archive.to(StoredArchive(cluster, parts)) | Metadata.cluster_uuid.to(str(uuid.uuid4()))
     metadata |= Metadata.protected.to(()) | Metadata.promotion.to(None)
     promotes = config.source.failover.mode != "off" or end.metadata.writable is not None
     if promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:

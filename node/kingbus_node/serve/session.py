@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.serve.channel import ClientChannel, DisconnectedError, PeerTimeoutError
 from kingbus_node.serve.charsets import decode_name, greeting_collation
 from kingbus_node.serve.connection_info import ConnectionInfo
@@ -22,7 +23,6 @@ from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.login_throttle import LoginThrottle, RateLimitedLogger
 from kingbus_node.serve.memory import ConnectionMemory, MemoryBudget
 from kingbus_node.serve.sql.executor import SqlResult, SqlSession
-from kingbus_node.serve.sql.lexer import Grammar
 from kingbus_node.serve.sql.modes import greeting_flags
 from kingbus_node.serve.sql.privileges import Privilege, check
 from kingbus_node.serve.sql.variables import format_value
@@ -69,7 +69,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_QUERY_ATTRIBUTES_SINCE: Final = 80023
 _RESULT_CHUNK: Final = 64 * 1024
 _MAX_COMPRESSED_FRAME: Final = limits.DUMP_COMMAND + 64 * 1024  # a compressed packet: one command plus framing
 # Measured memory use, in bytes per byte:
@@ -235,7 +234,7 @@ class ClientSession:
             mariadb=view.mariadb,
             tls=context is not None,
             compression=view.compression_algorithms,
-            query_attributes=Grammar.of(view.version, mariadb=view.mariadb).version >= _QUERY_ATTRIBUTES_SINCE,
+            query_attributes=Dialect.of(view.version).has_query_attributes,
         )
         plugin = Plugin.NATIVE if view.mariadb else Plugin.CACHING_SHA2
         self._scramble = _new_scramble()

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from kingbus_node.store.metadata import Changes, Metadata, Variables
+from kingbus_node.store.metadata import Changes, Metadata, StoredVariables
 
 VariableValue = str | int | float | bool | None  # a bool is 1 or 0 in SELECT, and ON or OFF in SHOW
 
@@ -54,7 +54,9 @@ class SourceVariables:
         """Return the change that stores the variables. `identity` names the server that they were read from."""
         content = {"global": self.global_values, "session": self.session_values, "utc_offset": self.utc_offset}
         text = json.dumps(content, sort_keys=True, separators=(",", ":"))
-        return Metadata.variables.to(Variables(identity, base64.b64encode(zlib.compress(text.encode(), 9)).decode()))
+        return Metadata.variables.to(
+            StoredVariables(identity, base64.b64encode(zlib.compress(text.encode(), 9)).decode())
+        )
 
 
 def stored_variables(metadata: Metadata) -> SourceVariables | None:

@@ -23,8 +23,11 @@ from kingbus_node.cluster.members import MemberKind
 from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.errors import Refused as SourceRefused
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.ingest import switch as module
 from kingbus_node.ingest.preflight import Preflight
@@ -207,8 +210,8 @@ class Bench:
 PREFLIGHT = Preflight(
     Address("db2", 3306),
     SourceInfo(
-        Flavor.MYSQL, "9.7.4", 2, UUID, ChecksumAlgorithm.CRC32, semi_sync=False, clock_offset=0.0, executed=EXECUTED,
-        purged=GtidSet(),
+        Dialect.of("9.7.4"), ServerIdentity(2, UUID), ServerGtids(EXECUTED, purged=GtidSet()), ChecksumAlgorithm.CRC32,
+        semi_sync=False, clock_offset=0.0,
     ),
     missing="",
     purged="",
@@ -321,8 +324,8 @@ def test_switch_to_filtered_replica_is_refused_until_that_is_forgotten(bench: Be
 
 def test_switch_to_possible_own_mariadb_replica_needs_force(bench: Bench) -> None:
     """Finding its server_id among the readers proves nothing, because readers choose their own ids."""
-    open_dump(bench.readers, 0, host="10.0.0.9", user="cdc", server_id=PREFLIGHT.info.server_id)
-    mariadb = replace(PREFLIGHT.info, flavor=Flavor.MARIADB, replicates=True)
+    open_dump(bench.readers, 0, host="10.0.0.9", user="cdc", server_id=PREFLIGHT.info.server.server_id)
+    mariadb = replace(PREFLIGHT.info, dialect=Dialect.of("10.11.19-MariaDB"), replicates=True)
     bench.results = [replace(PREFLIGHT, info=mariadb)]
     with pytest.raises(CommandRejected, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):
         bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)

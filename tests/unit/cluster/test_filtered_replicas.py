@@ -20,7 +20,7 @@ from kingbus_node.cluster.filtered_replicas import (
 )
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.users import UsersFileCheck
-from kingbus_node.store.metadata import Metadata, Source
+from kingbus_node.store.metadata import Metadata, StoredSource
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 
@@ -29,7 +29,7 @@ class Leader:
     """A leading node's recorder, with the metadata in memory."""
 
     def __init__(self, source="uuid:source"):
-        self.state = SimpleNamespace(metadata=Metadata(Metadata.source.to(Source(identity=source))))
+        self.state = SimpleNamespace(metadata=Metadata(Metadata.source.to(StoredSource(identity=source))))
         self.connections, self.cluster = ConnectionTable(), Mock(is_leader=True)
         self.recorder = FilteredRecorder(self, self.cluster, self, self.connections)
 

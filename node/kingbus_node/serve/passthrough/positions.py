@@ -21,9 +21,10 @@ from typing import Final
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.serve.passthrough.relay_connection import RelayConnection
 from kingbus_node.source.errors import Diverged
-from kingbus_node.source.history import Fingerprint, check_fingerprint, check_identity
+from kingbus_node.source.history import Fingerprint, check_fingerprint
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.blockview import BlockView

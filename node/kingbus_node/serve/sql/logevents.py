@@ -38,7 +38,7 @@ from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import NoEventError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.stored_events import file_checksum as file_checksum
+from kingbus_node.store.stored_events import file_checksum
 
 _BLOCK: Final = 256 * 1024
 _MAX_DESCRIBED: Final = 64 * 1024

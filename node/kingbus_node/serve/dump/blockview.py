@@ -1,7 +1,0 @@
-"""Moved to `store.blockview`."""
-
-from __future__ import annotations
-
-from kingbus_node.store.blockview import BlockView
-
-__all__ = ["BlockView"]
