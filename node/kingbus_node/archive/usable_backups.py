@@ -165,11 +165,6 @@ def _roll_from(
     return ListedBackup(backup.id, backup, BackupState.AHEAD, f"the archive does not have {position} yet")
 
 
-def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
-    """Return those of a server's GTIDs that the log lacks at `state`."""
-    return compare(gtids, state).errant()
-
-
 def _includes(state: LogState, gtids: ExecutedSet | None) -> bool:
     return gtids is None or not compare(gtids, state).errant()
 
