@@ -20,7 +20,6 @@ from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget
 from kingbus_node.restore.writers import reserved_server_ids
-from kingbus_node.source.metadata import unlogged_gtids
 
 IMPORTED = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5"
 
@@ -85,7 +84,7 @@ def test_import_is_noticed_by_the_poll_and_ends_the_restorable_range(pool):
     unnoticed = before[:-1] + "3"
     for gtid, demanded in ((before, ""), (unnoticed, IMPORTED)):
         with restore_to(pool, gtid=gtid) as restore:
-            assert unlogged_gtids(restore.state) == GtidSet.parse(demanded)
+            assert restore.state.unlogged == GtidSet.parse(demanded)
     script = pool.directory / "restore.sql"
     with restoring(node, pool.directory / "restore.log", "--until-gtid", unnoticed, f"--sql={script}"):
         login = ["--no-defaults", "-h127.0.0.1", f"-P{server.port}", "-uroot"]

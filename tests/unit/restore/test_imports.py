@@ -14,14 +14,13 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.target import RestoreTarget
-from kingbus_node.source.metadata import unlogged_gtids
 
 LAST_POLL = BEGIN + MINUTE + 20_000_000  # after the second transaction
 
 
 def demanded(settings, directory, target):
     with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, target)) as restore:
-        return str(unlogged_gtids(restore.state))
+        return str(restore.state.unlogged)
 
 
 def ranges(settings):
