@@ -6,17 +6,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dialect import quote_name
-from kingbus_node.dbserver.facts import gtids as facts
 from kingbus_node.dbserver.facts.channels import read_channels
-from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.provision.floats import SKIPPED_SCHEMAS, read_float_tables
@@ -52,27 +48,8 @@ def check_copyable(server: Queries, address: Address, *, by_position: bool) -> N
 
 def read_data_position(server: Queries) -> ExecutedSet:
     """Return the GTIDs of the server's data; on MariaDB, a position. Raises ServerError."""
-    gtids = facts.read_gtids(server)
+    gtids = read_gtids(server)
     return gtids.data_position(is_replica=bool(gtids.applied and read_channels(server)))
-
-
-# Deprecated: these go once backup/ has switched.
-@dataclass(frozen=True, slots=True)
-class DumpSource:
-    flavor: Flavor
-    version: str
-    identity: str
-    is_replica: bool
-
-
-def inspect_dump_source(connection: ServerConnection, *, by_position: bool = False) -> DumpSource:
-    check_copyable(connection, connection.endpoint, by_position=by_position)
-    name = read_identity(connection).name
-    return DumpSource(connection.dialect.flavor, connection.dialect.version_text, name, bool(read_channels(connection)))
-
-
-def read_gtids(server: Queries, _: Flavor) -> ExecutedSet:
-    return read_data_position(server)
 
 
 def inexact_column_warnings(server: Queries, *, foreign: bool = False) -> list[str]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.managed.mysql import BOOT_TIME
+from kingbus_node.dbserver.managed.polling import BOOT_TIME
 from kingbus_node.provision.fill import FillJournal, Phase
 
 

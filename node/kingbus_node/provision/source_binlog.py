@@ -14,7 +14,6 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import DumpError
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.provision.dump_source import DumpSource
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.state import LogState
@@ -22,9 +21,9 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.wire.errors import ErrorCode
 
 
-def refuse_unless_source(address: Address, server: ServerIdentity | DumpSource, state: LogState) -> None:
+def refuse_unless_source(address: Address, server: ServerIdentity, state: LogState) -> None:
     """Raise OperationError unless the server is the one that wrote the log's last file."""
-    if (server.key if isinstance(server, ServerIdentity) else f"uuid:{server.identity}") != source_identity(state):
+    if server.key != source_identity(state):
         raise OperationError(
             f"{address} is not the source. Without GTIDs, only a copy of the source itself has a position in the "
             "binlogs: give that with --from",

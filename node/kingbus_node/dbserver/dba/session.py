@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT
-from kingbus_node.dbserver.dba import position as positions
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
@@ -46,9 +45,7 @@ class DbaSession(Executor):
     ServerError. Not thread-safe. Call `close` once.
     """
 
-    def __init__(
-        self, login: Login, address: Address, observer: Observer | None = None, *, job: Job = Job.FILL
-    ) -> None:
+    def __init__(self, login: Login, address: Address, observer: Observer | None = None, *, job: Job) -> None:
         """Log in. Also raises OperationError, for an account that lacks privileges for the `job`."""
         self.address, self.job = address, job
         self.observer = observer or Observer()
@@ -168,8 +165,3 @@ class DbaSession(Executor):
     def has_tls(self) -> bool:
         """Whether the server can replicate over TLS 1.2, which Kingbus requires. MySQL 5.7 with yaSSL cannot."""
         return not self.dialect.may_lack_tls_1_2 or "TLSv1.2" in self.value("SELECT @@GLOBAL.tls_version")
-
-    # Deprecated: this goes once its user has switched.
-
-    def reset_gtids(self) -> None:
-        positions.reset_gtids(self)
