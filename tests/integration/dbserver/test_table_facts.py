@@ -56,7 +56,8 @@ def test_triggers_are_those_of_one_table(connection):
 
 def test_only_foreign_keys_with_actions_cascade(connection):
     key = CascadingKey("shop.order-items", ("id",), on_delete=True, on_update=False)
-    assert (read_cascading_keys(connection, ORDERS), read_cascading_keys(connection, ITEMS)) == ((key,), ())
+    expected = (None, None) if connection.dialect.version < (8,) else ((key,), ())
+    assert (read_cascading_keys(connection, ORDERS), read_cascading_keys(connection, ITEMS)) == expected
 
 
 def test_binlog_files_have_the_gtids_before_them_newest_first(connection):

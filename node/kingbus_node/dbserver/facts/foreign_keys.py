@@ -27,11 +27,15 @@ class CascadingKey:
 
 
 def read_cascading_keys(server: Queries, parent: TableName) -> tuple[CascadingKey, ...] | None:
-    """Return the keys, in any database, that may refer to `parent`; None if InnoDB's catalogue lacks that table."""
+    """Return the keys, in any database, that may refer to `parent`.
+
+    Return None if the table cannot be found in InnoDB's catalogue. That is always so on MySQL 5.7, which lists file
+    names, and has no way to convert a name to one.
+    """
     database, table = parent.database or "", parent.table or ""
-    if not server.dialect.is_mariadb:
+    if server.dialect.has_data_dictionary:
         view, refers = "information_schema.INNODB_FOREIGN", f"REF_NAME = {quote(f'{database}/{table}')}"
-    elif names := _file_names(server, database, table):
+    elif server.dialect.is_mariadb and (names := _file_names(server, database, table)):
         cut = ", ".join(quote(name[:_LISTED_LENGTH]) for name in names)
         view, refers = "information_schema.INNODB_SYS_FOREIGN", f"LEFT(REF_NAME, {_LISTED_LENGTH}) IN ({cut})"
     else:
@@ -71,7 +75,7 @@ def _file_names(server: Queries, database: str, table: str) -> list[str]:
 def _table_name(server: Queries, listed: str) -> str:
     """Return a name in InnoDB's list as a user would write it."""
     parts = listed.split("/", 1)
-    if server.dialect.is_mariadb:
+    if not server.dialect.has_data_dictionary:
         decode = "SELECT CONVERT(CAST({} AS BINARY) USING filename)"
         parts = [server.value(decode.format(quote(part))) or part for part in parts]
     return ".".join(parts)
