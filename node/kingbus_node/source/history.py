@@ -17,7 +17,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.short_dump import HEAD_EVENTS, ShortDump, short_dump
 from kingbus_node.dbserver.errors import Disconnected, DumpError
-from kingbus_node.dbserver.same_server import check_identity as check_identity
+from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.source.errors import Diverged
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup

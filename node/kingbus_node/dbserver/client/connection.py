@@ -449,11 +449,16 @@ class ServerConnection(Queries):
         self._client.set_timeout(seconds)
 
     def query(self, sql: str) -> Sequence[Row]:
-        return self._fetch(sql)[1]
+        return tuple(map(_as_text, self._fetch(sql)[1]))
 
     def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
-        names, rows = self._fetch(sql)
-        return [dict(zip(names, row, strict=True)) for row in rows]
+        """Replace bytes that are not UTF-8: SHOW quotes clients' statements as they came, and cuts them at any byte."""
+        self._client.use_unicode = False
+        try:
+            names, rows = self._fetch(sql)
+        finally:
+            self._client.use_unicode = True
+        return [dict(zip(names, map(_decode, row), strict=True)) for row in rows]
 
     def stream(self, sql: str) -> Iterator[Row]:
         """Run a query like `query`, and yield its rows as they arrive. The limits on a reply apply to each row.
@@ -481,12 +486,12 @@ class ServerConnection(Queries):
             while cursor.nextset():
                 pass
 
-    def _fetch(self, sql: str) -> tuple[list[str], Sequence[Row]]:
+    def _fetch(self, sql: str) -> tuple[list[str], Sequence[Sequence[Any]]]:
         with self._cursor() as cursor:
             cursor.execute(sql)
             names = [column[0] for column in cursor.description or ()]
             rows = cursor.fetchall()
-        return names, tuple(map(_as_text, rows))
+        return names, rows
 
     @contextlib.contextmanager
     def _cursor(self, kind: type[pymysql.cursors.Cursor] = pymysql.cursors.Cursor) -> Iterator[pymysql.cursors.Cursor]:
@@ -559,6 +564,10 @@ def read_password(path: Path | None, setting: str = "source.password_file") -> b
         return text_files.read_password(path)
     except OSError as error:
         raise Refused(f"{setting} {str(path)!r}: expected a file that can be read ({error.strerror})") from error
+
+
+def _decode(value: bytes | None) -> str | None:
+    return None if value is None else value.decode(errors="replace")
 
 
 def _as_text(row: Sequence[object]) -> Row:

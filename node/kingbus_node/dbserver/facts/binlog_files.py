@@ -56,8 +56,8 @@ def read_binlog_engine(server: Queries) -> str:
 def read_listed_events(server: Queries, file: str, limit: int, offset: int | None = None) -> list[ListedEvent]:
     """Return the first events of a file, or those from `offset`."""
     start = "" if offset is None else f" FROM {offset}"
-    rows = server.query(f"SHOW BINLOG EVENTS IN {quote(file)}{start} LIMIT {limit}")
-    return [ListedEvent(row[2] or "", row[-1] or "") for row in rows]
+    rows = server.table(f"SHOW BINLOG EVENTS IN {quote(file)}{start} LIMIT {limit}")
+    return [ListedEvent(row["Event_type"] or "", row["Info"] or "") for row in rows]
 
 
 def read_gtid_position(server: Queries, file: str, offset: int) -> MariadbState | None:
