@@ -9,7 +9,7 @@ from typing import Literal
 
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
-from kingbus_node.store.metadata import Settings
+from kingbus_node.store.metadata import StoredSettings
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
 from kingbus_node.util.adapters import adapter
@@ -106,5 +106,5 @@ def _source_state(status: SourceStatus, state: LogState, *, is_leader: bool) -> 
     return "stopped" if state.metadata.settings.stopped else "connecting"
 
 
-def settings_view(stored: Settings) -> SourceSettings:
+def settings_view(stored: StoredSettings) -> SourceSettings:
     return adapter(SourceSettings).validate_python(encode(stored))

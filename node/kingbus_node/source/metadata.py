@@ -1,23 +1,26 @@
-"""The cluster metadata about the source: its identity, and the GTIDs that are in none of its binlogs."""
+"""The cluster metadata about the source: its identity, and the GTIDs that it has inherited."""
 
 from __future__ import annotations
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.store.metadata import Source
+from kingbus_node.store.metadata import StoredSource
 from kingbus_node.store.state import LogState
 
 
-def source_metadata(info: SourceInfo, state: LogState, *, switched: bool = False, reset_log: bool = False) -> Source:
+def source_metadata(
+    info: SourceInfo, state: LogState, *, switched: bool = False, reset_log: bool = False
+) -> StoredSource:
     """Return the metadata that lets a node recognize the source and report its properties to clients.
 
     `switched`: treat the whole log as coming from an earlier source. `reset_log`: the log is being reset.
     """
-    known = state.metadata.source if not switched and state.metadata.source.identity == info.identity else Source()
+    known = (
+        state.metadata.source if not switched and state.metadata.source.identity == info.identity else StoredSource()
+    )
     log_gtids = str(state.executed or "") if info.flavor is Flavor.MARIADB and not reset_log else ""
-    return Source(
+    return StoredSource(
         flavor=info.flavor.value,
         version=info.dialect.version_text,
         identity=info.identity,
@@ -39,10 +42,3 @@ def source_identity(state: LogState) -> str | None:
 
 def inherited_state(state: LogState) -> MariadbState:
     return MariadbState.parse(state.metadata.source.inherited or "")
-
-
-def unlogged_gtids(state: LogState) -> GtidSet:
-    """Return the GTIDs that a MySQL source marked as executed without logging them, as when a dump is loaded.
-    No binlog contains them, so it does not matter if another source lists them as purged.
-    """
-    return GtidSet.parse(state.metadata.unlogged)

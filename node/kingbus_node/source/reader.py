@@ -217,7 +217,8 @@ class SourceReader:
         self._wait_committed(self._context.consensus.last_index)
         if self._context.log.state.open_index is not None:
             self._wait_committed(self._context.consensus.propose([Entry(Kind.CANCEL)]))
-            self._wasted_attempts = min(self._wasted_attempts + self._corrupt, _TRIES + 16)
+            if self._corrupt:
+                self._wasted_attempts = min(self._wasted_attempts + 1, _TRIES + 16)
 
     def _wait_committed(self, index: int) -> None:
         while not self._context.consensus.wait_committed(index, time.monotonic() + 0.5):

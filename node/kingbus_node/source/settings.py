@@ -21,7 +21,7 @@ from typing import Final, get_args
 from kingbus_node.config.loader import ConfigError, with_source
 from kingbus_node.config.schema import Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
-from kingbus_node.store.metadata import Metadata, Settings
+from kingbus_node.store.metadata import Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
 
 KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compression", "tls", "start", "retry")
@@ -41,7 +41,7 @@ class Switch:
     `reset_log`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
     """
 
-    settings: Settings
+    settings: StoredSettings
     endpoint: Address
     accept_purged: bool = False
     reset_log: bool = False
@@ -51,9 +51,9 @@ class Switch:
         return metadata.settings == self.settings
 
 
-def seed(config: Config) -> Settings:
+def seed(config: Config) -> StoredSettings:
     """Return the source settings that a new cluster stores, taken from this node's configuration file."""
-    return _updated(Settings(), config.source)
+    return _updated(StoredSettings(), config.source)
 
 
 def first_endpoint(config: Config, metadata: Metadata) -> Address:
@@ -87,7 +87,7 @@ def managed_settings(config: Config, metadata: Metadata) -> SourceSettings:
     )
 
 
-def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> Settings:
+def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> StoredSettings:
     """Return the stored settings with `changes` applied; new endpoints clear ``accept_missing``. Raises ConfigError for
     an unknown key or an invalid value.
     """
@@ -108,13 +108,15 @@ def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]
     return replace(_updated(metadata.settings, settings), accept_missing=kept)
 
 
-def after_switch(config: Config, metadata: Metadata, changes: Mapping[str, Json], accept_missing: str = "") -> Settings:
+def after_switch(
+    config: Config, metadata: Metadata, changes: Mapping[str, Json], accept_missing: str = ""
+) -> StoredSettings:
     """Return the stored settings after a source switch, which also resumes replication. Raises like `with_changes`."""
     changed = with_changes(config, metadata, changes)
     return replace(changed, stopped=False, accept_missing=accept_missing, switches=changed.switches + 1)
 
 
-def with_stopped(config: Config, metadata: Metadata, value: bool) -> Settings:
+def with_stopped(config: Config, metadata: Metadata, value: bool) -> StoredSettings:
     return replace(_updated(metadata.settings, _stored_settings(config, metadata)), stopped=value)
 
 
@@ -141,7 +143,7 @@ def _was_promoted(config: Config, endpoints: Json) -> bool:
     )
 
 
-def for_display(config: Config, metadata: Metadata) -> Settings:
+def for_display(config: Config, metadata: Metadata) -> StoredSettings:
     return _updated(metadata.settings, effective_settings(config, metadata))
 
 
@@ -170,7 +172,7 @@ def _merge_changes(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dic
     return merged
 
 
-def _updated(stored: Settings, settings: SourceSettings) -> Settings:
+def _updated(stored: StoredSettings, settings: SourceSettings) -> StoredSettings:
     """Return `stored` with the values that `settings` has for `KEYS`."""
     configured: dict[str, Json] = {
         "endpoints": [str(endpoint) for endpoint in settings.endpoints],

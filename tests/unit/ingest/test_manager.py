@@ -32,7 +32,7 @@ from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.settings import Switch, after_switch, seed, with_changes, with_stopped
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
-from kingbus_node.store.metadata import Metadata, Settings
+from kingbus_node.store.metadata import Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
 
 
@@ -118,7 +118,7 @@ class Setup:
         self.source.origin.write(row)
         self.source.disconnect()
 
-    def change_settings(self, value: Settings) -> None:
+    def change_settings(self, value: StoredSettings) -> None:
         index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json=Metadata.settings.to(value)))])
         self.manager.reload_settings(self.cluster.leader_term(), index)
 
@@ -181,7 +181,7 @@ def test_force_new_cluster_gets_new_server_uuid(setup: Setup) -> None:
 def test_seeding_does_not_overwrite_concurrent_settings_change(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     wanted = with_changes(setup.config, Metadata(), {"server_id": 77})
 
-    def meanwhile(config: Config) -> Settings:
+    def meanwhile(config: Config) -> StoredSettings:
         """Change the settings after the leader has found none, and before it proposes its own."""
         if "source_settings" not in setup.cluster.state.metadata:
             setup.change_settings(wanted)

@@ -24,7 +24,7 @@ from kingbus_node.source.gtid_reuse import find_reuse_risk
 from kingbus_node.source.names import next_file_names
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
-from kingbus_node.store.metadata import Settings
+from kingbus_node.store.metadata import StoredSettings
 from kingbus_node.util.addresses import Address
 from kingbus_node.wire.commands import parse_binlog_dump_gtid
 
@@ -701,7 +701,7 @@ def test_crash_after_recording_gap_still_skips_next_file_name() -> None:
         second.rotate()
     second.purge(len(second.files) - 1)
     endpoint = Address("db2", 3306)
-    harness.switch = Switch(Settings({"endpoints": [str(endpoint)]}), endpoint, accept_purged=True)
+    harness.switch = Switch(StoredSettings({"endpoints": [str(endpoint)]}), endpoint, accept_purged=True)
     assert isinstance(harness.session(second), Disconnected)
     assert announced not in harness.log.files()
     entries = harness.log.entries

@@ -11,7 +11,7 @@ from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.config.schema import Config
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
-from kingbus_node.store.metadata import Metadata, Settings
+from kingbus_node.store.metadata import Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
 
 DB1 = Address("db1", 3306)
@@ -27,7 +27,7 @@ def config(**source: object) -> Config:
     return parse(document, Path("/etc/kingbus"), {})
 
 
-def as_metadata(value: Settings) -> Metadata:
+def as_metadata(value: StoredSettings) -> Metadata:
     return Metadata(json.loads(json.dumps(Metadata.settings.to(value))))
 
 
@@ -116,7 +116,7 @@ def test_stored_settings_cannot_weaken_configured_tls_mode() -> None:
 
 def test_stored_settings_cannot_replace_tls_ca() -> None:
     """The system's CAs sign a certificate for any owner of a host name."""
-    stored = Settings({"tls": {"mode": "verify-identity", "ca": "/etc/ssl/certs/ca-certificates.crt"}})
+    stored = StoredSettings({"tls": {"mode": "verify-identity", "ca": "/etc/ssl/certs/ca-certificates.crt"}})
     found = settings.effective_settings(config(), as_metadata(stored)).tls
     assert (found.mode, found.ca) == ("verify-identity", Path("/etc/kingbus/ca.pem"))
 

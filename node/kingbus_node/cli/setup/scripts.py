@@ -86,7 +86,8 @@ class Scripts:
             "nodes": ",".join(urls.values()),
             "started": " ".join(urls[host] for host in hosts),
         }
-        joining = [str(Address(host, shared.raft_port)) for host in hosts[not known :] if host not in known]
+        added = hosts if known else hosts[1:]  # the first host of a new cluster is its first member
+        joining = [str(Address(host, shared.raft_port)) for host in added if host not in known]
         self._ending = "" if known else f"kingbus leader show >/dev/null 2>&1 || kingbus init --voters {len(hosts)}\n"
         self._ending += f"kingbus members add {' '.join(joining)}\n" if joining else ""
         self._ending += (
