@@ -80,3 +80,19 @@ def test_interrupter_stops_a_dump(source):
         interrupter.stop()
         with pytest.raises(Stopped):
             list(dump.events())
+
+
+def test_a_kingbus_node_answers_like_its_source(chain):
+    """A downstream cluster checks its source with short dumps, and that source is a node."""
+    before = ask(chain.source, read_gtids).executed
+    chain.workload.small(2)
+    chain.wait_node()
+
+    def later_gtids(server):
+        with short_dump(connect(server), before) as dump:
+            return [gtid_text(event, has_checksum) for event, has_checksum in dump.events() if event[4] in GTID_EVENTS]
+
+    assert later_gtids(chain.node) == later_gtids(chain.source) != []
+    assert ask(chain.node, read_binlog_end).file == ask(chain.source, read_binlog_end).file
+    with short_dump(connect(chain.node), OLDEST_FILE) as dump:
+        assert Rotate.parse(*next(dump.events())).name == ask(chain.node, read_binlog_files)[0].file
