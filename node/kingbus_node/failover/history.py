@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 
 from kingbus_node.failover.observation import Observation
-from kingbus_node.store.metadata import Changes, Failover, Metadata, Promotion
+from kingbus_node.store.metadata import Changes, Metadata, Promotion, StoredFailover
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,9 @@ def announce_failover(seen: Observation, request: Promotion, *, is_switchover: b
     else:  # it failed less than a poll ago
         reason = "the source was unreachable"
     protected = is_switchover or seen.is_protected
-    failover = Failover(request.number, int(time.time()), str(former), request.to, reason, request.automatic, protected)
+    failover = StoredFailover(
+        request.number, int(time.time()), str(former), request.to, reason, request.automatic, protected
+    )
     return Metadata.next_failover.to(failover)
 
 
@@ -74,6 +76,6 @@ def later_promotion(metadata: Metadata, source: str) -> LastPromotion | None:
     return LastPromotion(last.time, last.former, last.to)
 
 
-def _stored_failover(metadata: Metadata, source: str) -> Failover | None:
+def _stored_failover(metadata: Metadata, source: str) -> StoredFailover | None:
     announced = metadata.next_failover
     return announced if announced is not None and announced.to == source else metadata.last_failover

@@ -9,7 +9,7 @@ from typing import Final
 from kingbus_node.dbserver.dialect import Options
 from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES
 from kingbus_node.dbserver.managed.upstream import Upstream
-from kingbus_node.store.metadata import Account, Changes, Channel, Metadata
+from kingbus_node.store.metadata import Changes, Metadata, StoredAccount, StoredChannel
 from kingbus_node.util.addresses import Address
 
 _DEFAULTS: Final[Options] = {"CONNECT_RETRY": 1, "RETRY_COUNT": ENDLESS_RETRIES, "SSL_VERIFY_SERVER_CERT": 0}
@@ -27,7 +27,7 @@ def upstream_changes(
     Settings with one of the `filtered_users` are left out.
     """
     found = {endpoint: upstream for endpoint, upstream in found.items() if upstream.user not in filtered_users}
-    channels = {**metadata.channels, **{str(at): Channel(*_account(up), up.options) for at, up in found.items()}}
+    channels = {**metadata.channels, **{str(at): StoredChannel(*_account(up), up.options) for at, up in found.items()}}
     changes = Metadata.channels.to({name: channels[name] for name in map(str, servers) if name in channels})
     accounts = [_account(upstream) for upstream in found.values()]
     if accounts and metadata.last_account not in accounts:
@@ -46,7 +46,7 @@ def shared_upstream(metadata: Metadata) -> Upstream | None:
     if (account := metadata.last_account) is None:
         return None
     same = (channel for channel in metadata.channels.values() if channel[:4] == account)
-    return Upstream(**next(same, Channel(*account, {}))._asdict())  # older releases stored no options
+    return Upstream(**next(same, StoredChannel(*account, {}))._asdict())  # older releases stored no options
 
 
 def borrowed(upstream: Upstream) -> Upstream:
@@ -66,5 +66,5 @@ def usable(upstream: Upstream, *, has_list: bool | None) -> Upstream:
     return replace(upstream, options=options)
 
 
-def _account(upstream: Upstream) -> Account:
-    return Account(upstream.host, upstream.port, upstream.user, upstream.tls)
+def _account(upstream: Upstream) -> StoredAccount:
+    return StoredAccount(upstream.host, upstream.port, upstream.user, upstream.tls)

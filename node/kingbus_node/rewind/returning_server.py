@@ -21,7 +21,8 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.sessions import read_binlog_readers
-from kingbus_node.dbserver.managed.base import ClusterIdentity, ManagedServer
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.protection import is_this_cluster, source_identities

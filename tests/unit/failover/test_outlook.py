@@ -181,3 +181,13 @@ def test_rewind_is_advised_before_the_promotion_if_the_only_candidate_is_errant(
     found = next_failover(observation(polls, mode="automatic", reader=RECONNECTING), None)
     first = "" if has_healthy_candidate else "`kingbus source rejoin db2:3306 --rewind`, and then "
     assert found.text.endswith(f"To fail over anyway, run {first}`kingbus source promote --accept-loss`")
+
+
+def test_status_advises_the_rewind_before_a_manual_failover_to_an_errant_candidate():
+    errant = replica_status(gtids=ServerGtids(gtids(10) | GtidSet.parse(f"{UUID2}:1")))
+    source = replace(STATUS.source, state="connecting", error="lost")
+    servers = server_health(observation({OTHER: errant}))
+    first, *_ = assess(replace(STATUS, source=source, servers=servers, protected=Protection("unprotected"))).findings
+    assert first.advice == (
+        "To fail over, run `kingbus source rejoin db2:3306 --rewind`, and then `kingbus source promote`"
+    )

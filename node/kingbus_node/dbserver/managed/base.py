@@ -26,8 +26,7 @@ from kingbus_node.dbserver.facts.sessions import (
 )
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
-from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity as ClusterIdentity
-from kingbus_node.dbserver.managed.cluster_sessions import describe_running_stop, read_clients
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
 from kingbus_node.dbserver.managed.requirements import (
     passes_fence,

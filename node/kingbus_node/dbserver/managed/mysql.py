@@ -16,7 +16,6 @@ from kingbus_node.dbserver.facts.channels import (
     supported_options,
 )
 from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT, ManagedServer
-from kingbus_node.dbserver.managed.polling import BOOT_TIME as BOOT_TIME
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.util.addresses import Address
 

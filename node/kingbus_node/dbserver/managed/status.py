@@ -15,8 +15,6 @@ from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
 from kingbus_node.dbserver.managed.requirements import semi_sync_risks
 from kingbus_node.dbserver.managed.upstream import Upstream
-from kingbus_node.dbserver.markers import JOURNAL_SCHEMA as JOURNAL_SCHEMA
-from kingbus_node.dbserver.markers import PROVISION_LOCK as PROVISION_LOCK
 
 MARIADB_START_FENCED: Final[Mapping[str, str]] = {"read_only": "ON", "init_connect": FENCE_INIT_CONNECT}
 """The options with which MariaDB starts fenced."""
