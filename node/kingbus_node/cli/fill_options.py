@@ -35,7 +35,7 @@ _OPTIONS: Final = (
                  help="A node's configuration file, or its `archive` section, for backups in an object store."),
     archive_option,
     click.option("--source-defaults-file", metavar="FILE", type=FILE,
-                 help="An option file for the source's administrator, if that login differs from --defaults-file."),
+                 help="An option file with a login on the source, if that differs from --defaults-file."),
     click.option("--node", "nodes", type=ServerAddress(), multiple=True,
                  help="Where the server reaches the cluster, such as a load balancer. Can be repeated. By default, "
                       "the nodes' own addresses."),
