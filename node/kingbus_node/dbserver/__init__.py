@@ -7,4 +7,7 @@
 `executor`    sends changes, or in a dry run records them
 `managed`     the nodes' admin session on the source and its candidates: polling, fencing and promotion
 `dba`         a command's session with the DBA's account
+
+The other modules are small jobs that several of these share, such as `negotiation` before a dump, and the `markers`
+that a command leaves on a server.
 """

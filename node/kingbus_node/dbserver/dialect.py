@@ -162,11 +162,6 @@ class Dialect:
         return not self.is_mariadb
 
     @property
-    def applier_can_run_triggers(self) -> bool:
-        """Whether a setting can make row events run triggers."""
-        return self.is_mariadb
-
-    @property
     def generates_primary_keys(self) -> bool:
         """Whether a table can have a generated invisible primary key, which a setting hides from information_schema."""
         return self._mysql_since(8, 0, 30)
@@ -328,11 +323,6 @@ class Dialect:
     def fence_privilege(self) -> str:
         """The privilege to log in while the server is fenced."""
         return "CONNECTION ADMIN" if self.is_mariadb else "CONNECTION_ADMIN"
-
-    @property
-    def super_passes_fence(self) -> bool:
-        """Whether SUPER implies `fence_privilege`."""
-        return not self._mariadb_since(11, 0, 1)
 
     @property
     def definer_privilege(self) -> str:

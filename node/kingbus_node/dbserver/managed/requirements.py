@@ -63,4 +63,4 @@ def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSy
 
 def passes_fence(dialect: Dialect, grants: Grants) -> bool:
     """Return whether an account can log in while the server is fenced."""
-    return grants.has(dialect.fence_privilege) or (dialect.super_passes_fence and grants.has("SUPER"))
+    return grants.has(dialect.fence_privilege) or (dialect.super_implies_others and grants.has("SUPER"))
