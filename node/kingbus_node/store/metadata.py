@@ -313,12 +313,3 @@ class Metadata(Mapping[str, Json]):
 @cache
 def _kinds() -> dict[str, object]:
     return {attribute: get_args(hint)[0] for attribute, hint in get_type_hints(Metadata).items()}
-
-
-Source = StoredSource
-Settings = StoredSettings
-Variables = StoredVariables
-Archive = StoredArchive
-Failover = StoredFailover
-Account = StoredAccount
-Channel = StoredChannel
