@@ -1,15 +1,45 @@
-"""The marks that a command leaves on a server while it changes the data, so that the nodes leave that server alone."""
+"""The marks that a command leaves on a server, outside its binlog, so that the nodes and other commands do not rely on
+that server's data.
+
+The nodes' account may read no table, but it sees every database. So all that the nodes need to know is in
+information_schema.SCHEMATA.
+"""
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Final
 
+from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.queries import Queries
 
 PROVISION_LOCK: Final = "kingbus_provision"
 """The named lock that a command holds while it changes a server with the DBA's account."""
 JOURNAL_SCHEMA: Final = "kingbus_restore"
 """The database in which such a command records its work until it has finished."""
+PLACEHOLDER_COLLATION: Final = "ascii_bin"
+"""The collation of a `JOURNAL_SCHEMA` that records no work. It stays on a server with a `Mark`, because earlier
+releases know no marks, but keep away from a server that has this database.
+"""
+
+
+class Mark(StrEnum):
+    """A reason why a server is no candidate, no donor and no source of backups. Each value names a database whose
+    existence is the mark. The graver one comes first.
+    """
+
+    DIFFERS = "kingbus_differs"  # a comparison has found other data than the source's
+    NOT_COMPARED = "kingbus_not_compared"  # a command has changed its data, and has yet to prove the result
+
+    @property
+    def reason(self) -> str:
+        """A phrase that follows the server's address."""
+        return "differs from the source" if self is Mark.DIFFERS else "has not been compared with the source yet"
+
+    def remedy(self, server: object) -> str:
+        if self is Mark.DIFFERS:
+            return f"Rebuild it, or repair it and run `kingbus replicas verify {server}`"
+        return f"Run `kingbus replicas verify {server}`"
 
 
 def has_unfinished_work(server: Queries) -> bool:
@@ -17,6 +47,24 @@ def has_unfinished_work(server: Queries) -> bool:
     return bool(
         server.query(
             f"SELECT 1 FROM DUAL WHERE IS_USED_LOCK('{PROVISION_LOCK}') "
-            f"OR EXISTS (SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '{JOURNAL_SCHEMA}')"
+            f"OR EXISTS (SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '{JOURNAL_SCHEMA}' "
+            f"AND DEFAULT_COLLATION_NAME <> '{PLACEHOLDER_COLLATION}')"
         )
     )
+
+
+def has_placeholder(server: Queries) -> bool:
+    """Return whether the server has a `JOURNAL_SCHEMA` only for the sake of earlier releases."""
+    return bool(
+        server.query(
+            f"SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '{JOURNAL_SCHEMA}' "
+            f"AND DEFAULT_COLLATION_NAME = '{PLACEHOLDER_COLLATION}'"
+        )
+    )
+
+
+def read_marks(server: Queries) -> tuple[Mark, ...]:
+    """Return the server's marks, the graver one first."""
+    names = ", ".join(map(quote, Mark))
+    found = server.query(f"SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME IN ({names})")
+    return tuple(mark for mark in Mark if (mark.value,) in found)

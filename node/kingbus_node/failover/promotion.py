@@ -15,7 +15,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.monitor import unapplied_gtids
-from kingbus_node.failover.protection import describe_errant, is_repointing, why_not_replica
+from kingbus_node.failover.protection import describe_errant, is_repointing, why_marked, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
 from kingbus_node.failover.state import Step, event_metadata
@@ -280,11 +280,11 @@ class PromotionRunner:
         target, status = Address.parse(request.to), server.poll()
         seen = self._topology.observe()
         errant, lost = seen.errant_gtids(status), why_not_replica(target, status, seen.state)
-        filtered = seen.why_filtered(target, status)
+        filtered, marked = seen.why_filtered(target, status), why_marked(target, status)
         reasons = [
             *status.blockers,
             *status.other_readers,
-            *filter(None, [filtered, status.backup, lost, errant and describe_errant(target, errant)]),
+            *filter(None, [marked, filtered, status.backup, lost, errant and describe_errant(target, errant)]),
         ]
         if reasons:
             raise CommandRejected(f"{target} {'; '.join(reasons)}")

@@ -91,7 +91,7 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     if state.metadata.by_position:
         yield "cannot be compared with the source without GTIDs"
         return
-    yield from filter(None, (*status.blockers, *status.other_readers, status.backup))
+    yield from filter(None, (why_marked(endpoint, status), *status.blockers, *status.other_readers, status.backup))
     if unfenced := why_starts_unfenced(endpoint, status, state):
         yield unfenced
     if str(endpoint) in state.metadata.skipped:
@@ -119,6 +119,13 @@ def _why_silent(poll: LastPoll, stale: str) -> str:
 
 def describe_errant(endpoint: Address, errant: str) -> str:
     return f"has errant transactions: {errant}. To undo them, run `kingbus source rejoin {endpoint} --rewind`"
+
+
+def why_marked(endpoint: Address, status: PolledServer) -> str | None:
+    """Return why a server's data must not become the source's, or None. Such a server may still be a replica."""
+    if not status.marks:
+        return None
+    return f"{status.marks[0].reason}. {status.marks[0].remedy(endpoint)}"
 
 
 def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) -> str | None:

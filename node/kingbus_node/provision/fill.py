@@ -4,7 +4,7 @@ the command can be killed at any point and run again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Final
@@ -15,10 +15,12 @@ from kingbus_node.dbserver.dba.login import ClientProgram
 from kingbus_node.dbserver.dba.position import reset_gtids
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings, set_statements
+from kingbus_node.dbserver.markers import Mark
 from kingbus_node.provision import journal
 from kingbus_node.provision.accounts import account_warnings
 from kingbus_node.provision.journal import CommandRecord
 from kingbus_node.provision.load import SET_BY_DUMPS, load_dump
+from kingbus_node.provision.marking import remove_marks
 
 _LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
 
@@ -68,16 +70,20 @@ def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) 
     if _LAST in wanted:
         first[_LAST] = wanted.pop(_LAST)
     session.run(
-        *set_statements(variables, first), *journal.CREATE, record.statement(), *set_statements(variables, wanted)
+        *set_statements(variables, first),
+        *journal.create(session),
+        record.statement(),
+        *set_statements(variables, wanted),
     )
     session.assume(first | wanted)
 
 
-def change_back(session: DbaSession, originals: Settings, save: str, *last: str) -> None:
+def change_back(session: DbaSession, originals: Settings, save: str | Sequence[str], *last: str) -> None:
     """Restore the settings, in one batch with `save`, which updates or deletes the journal, and with `last`."""
     variables, originals = session.variables(), dict(originals)
     after: Settings = {name: originals.pop(name) for name in (_LAST, "server_id") if name in originals}
-    session.run(*set_statements(variables, originals), save, *set_statements(variables, after), *last)
+    saving = [save] if isinstance(save, str) else save
+    session.run(*set_statements(variables, originals), *saving, *set_statements(variables, after), *last)
     session.assume(originals | after)
 
 
@@ -96,6 +102,7 @@ def replace_data(
 
     reset_gtids(session)
     drop_databases(session)
+    remove_marks(session, *Mark)  # before the load, because a dump of a marked server brings that mark
     session.perform(
         lambda: load_dump(session, client, dump.chunks(), dump.taken, tick),
         lambda: session.observer.note(f"Here the dump is piped into {client.path}, after SET sql_log_bin = 0."),

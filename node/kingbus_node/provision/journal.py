@@ -16,15 +16,22 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.variables import read_persisted
-from kingbus_node.dbserver.markers import JOURNAL_SCHEMA
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, PLACEHOLDER_COLLATION, has_placeholder, read_marks
 from kingbus_node.util.typed_json import encode
 
 _TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
-
-CREATE: Final = (
-    f"CREATE DATABASE IF NOT EXISTS {JOURNAL_SCHEMA}",
-    f"CREATE TABLE IF NOT EXISTS {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB",
+_CREATE_TABLE: Final = (
+    f"CREATE TABLE IF NOT EXISTS {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB"
 )
+_PLACEHOLDER: Final = '{"command": "marked"}'  # the commands of earlier releases refuse a record that they cannot read
+
+CREATE: Final = (f"CREATE DATABASE IF NOT EXISTS {JOURNAL_SCHEMA} CHARACTER SET utf8mb4", _CREATE_TABLE)
+CREATE_PLACEHOLDER: Final = (
+    f"CREATE DATABASE IF NOT EXISTS {JOURNAL_SCHEMA} COLLATE {PLACEHOLDER_COLLATION}",
+    _CREATE_TABLE,
+    f"INSERT IGNORE INTO {_TABLE} VALUES (1, {quote(_PLACEHOLDER)})",
+)
+"""The statements that keep earlier releases away from a marked server. They leave a command's record as it is."""
 DROP: Final = f"DROP DATABASE IF EXISTS {JOURNAL_SCHEMA}"
 _MARK: Final = "report_user"  # any text will do for it, and it changes nothing
 UNMARK_RESTART: Final = ("RESET PERSIST IF EXISTS skip_replica_start", f"RESET PERSIST IF EXISTS {_MARK}")
@@ -67,6 +74,16 @@ class CommandRecord:
         return f"REPLACE INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})"
 
 
+def create(session: DbaSession) -> tuple[str, ...]:
+    """Return the statements after which a record can be saved. Raises ServerError."""
+    return (DROP, *CREATE) if has_placeholder(session) else CREATE
+
+
+def delete(session: DbaSession) -> tuple[str, ...]:
+    """Return the statements that delete the journal. Raises ServerError."""
+    return (DROP, *CREATE_PLACEHOLDER) if read_marks(session) else (DROP,)
+
+
 def unfinished_command(session: DbaSession) -> Command | None:
     """Return the command that has begun to change the server, and not finished. Raises ServerError, OperationError."""
     values = _read(session)
@@ -88,7 +105,7 @@ def restart_mark(session: DbaSession) -> Command | None:
 
 def _read(session: DbaSession) -> dict[str, Any] | None:
     text = has_table(session, _TABLE) and session.value(f"SELECT json FROM {_TABLE}")
-    if not text:
+    if not text or text == _PLACEHOLDER:
         return None
     try:
         values = dict(json.loads(text))

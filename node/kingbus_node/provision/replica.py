@@ -36,7 +36,6 @@ from kingbus_node.provision.attach import (
 from kingbus_node.provision.clone import CloneFailedError, clone
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.donor import StreamedDump
-from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import end_earlier_load, find_client
@@ -70,7 +69,7 @@ class NewReplica:
             attach(session, cluster, account, self._start_position(plan))
             catch_up(session, cluster)
             self._observer.step("Delete the journal")
-            run_while_read_only(session, journal.DROP)
+            run_while_read_only(session, *journal.delete(session))
             variables = session.variables()
         for name, value in exact_settings(variables, self._source_variables).items():
             if name == "slave_ddl_exec_mode":  # MariaDB's default harms only a restore that skips transactions
@@ -202,9 +201,6 @@ class NewReplica:
                 self._change_back(record)
             raise
         self._change_back(record)
-        if dump is not None:
-            for warning in inexact_column_warnings(self._server_with_copy(plan)):
-                self._observer.note(warning)
 
     def _server_with_copy(self, plan: ReplicaPlan) -> DbaSession:
         """Return the server on which to look at the copied data. A dry run has made no copy, and goes by the donor."""

@@ -55,6 +55,7 @@ MYSQL = PolledServer(
     disabled_events=(),
     is_full=False,
     unfinished=False,
+    marks=(),
     blockers=(),
     other_readers=(),
     binlog_filters=(),

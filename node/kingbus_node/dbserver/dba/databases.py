@@ -7,10 +7,10 @@ from typing import Final
 
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.executor import Executor
-from kingbus_node.dbserver.markers import JOURNAL_SCHEMA
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, Mark
 from kingbus_node.dbserver.queries import Queries
 
-SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA)
+SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA, *map(str, Mark))
 SYSTEM_SCHEMAS_SQL: Final = ", ".join(map(quote, SYSTEM_SCHEMAS))
 _DROP_TIMEOUT: Final = 3600.0
 

@@ -22,6 +22,7 @@ class Reason(StrEnum):
     POSITION = auto()  # its GTIDs do not lead to the target, or do not describe its data
     SKIP = auto()  # a transaction cannot be left out
     LOAD = auto()
+    DIFFERS = auto()  # its data is not what it should be, or it is marked as unproven
     REPLICATION = auto()
     INTERRUPTED = auto()
 

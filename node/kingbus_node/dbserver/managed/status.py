@@ -15,6 +15,7 @@ from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
 from kingbus_node.dbserver.managed.requirements import semi_sync_risks
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.markers import Mark
 
 MARIADB_START_FENCED: Final[Mapping[str, str]] = {"read_only": "ON", "init_connect": FENCE_INIT_CONNECT}
 """The options with which MariaDB starts fenced."""
@@ -49,6 +50,7 @@ class PolledServer:
     disabled_events: tuple[str, ...] | None  # the scheduled events that are not enabled; None if they cannot be listed
     is_full: bool  # it has reached max_connections
     unfinished: bool  # see `has_unfinished_work`
+    marks: tuple[Mark, ...]  # why its data cannot be trusted; the graver one first
     blockers: tuple[str, ...]  # why it cannot be the source; includes `binlog_filters`
     other_readers: tuple[str, ...]  # a message about other readers of its binlog, if there are any
     binlog_filters: tuple[str, ...]
