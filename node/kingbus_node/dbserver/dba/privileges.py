@@ -15,8 +15,9 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.grants import GLOBAL, Grants
 from kingbus_node.util.addresses import Address
 
-_TO_DUMP: Final = ("SELECT", "SHOW VIEW", "TRIGGER", "EVENT", "RELOAD")
-"""Without any of the first four, the tools leave objects out and still exit with 0."""
+_TO_SEE_DEFINITIONS: Final = ("SHOW VIEW", "TRIGGER", "EVENT")
+"""Without these, a server hides objects and reports no error."""
+_TO_DUMP: Final = ("SELECT", *_TO_SEE_DEFINITIONS, "RELOAD")
 _TO_REPLACE: Final = ("SELECT", "INSERT", "DELETE", "CREATE", "DROP", "EVENT", "PROCESS", "RELOAD")
 _TO_LOAD: Final = (
     *("UPDATE", "ALTER", "REFERENCES", "LOCK TABLES", "CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE", "ALTER ROUTINE"),
@@ -34,6 +35,8 @@ class Job(Flag):
     FILL = auto()  # replace its data, and make it replicate: a restore, a new replica or a rebuild
     REWIND = auto()
     PREPARE = auto()
+    VERIFY = auto()  # compare its tables with another server's
+    VERIFY_DEFINITIONS = auto()  # compare its views, triggers and events too
 
     @classmethod
     def dumping(cls, *, by_position: bool) -> Job:
@@ -95,6 +98,8 @@ def _required(dialect: Dialect, job: Job) -> Iterator[_Need]:
         yield from map(_Need, _TO_DUMP)
         if dialect.has_dynamic_privileges:
             yield _Need("XA_RECOVER_ADMIN")
+    if Job.VERIFY_DEFINITIONS in job:
+        yield from map(_Need, _TO_SEE_DEFINITIONS)
     # After a clone, the recipient has the donor's accounts, so the donor's login finishes the work there.
     if job & (Job.FILL | Job.REWIND | Job.CLONE):
         yield from map(_Need, _TO_REPLACE)
@@ -118,6 +123,8 @@ def _advised(dialect: Dialect, job: Job) -> Iterator[_Need]:
     if job & (Job.INSPECT | Job.DUMP):
         yield from _required(dialect, Job.DUMP)
         yield _or_super(dialect, dialect.binlog_monitor_privilege)
+    if Job.VERIFY in job:
+        yield from map(_Need, ("LOCK TABLES", *_TO_SEE_DEFINITIONS))
     if job.changes_server:
         yield _Need("SUPER")
         yield from map(_Need, dialect.admin_privileges if dialect.can_be_managed else ("REPLICATION SLAVE",))
