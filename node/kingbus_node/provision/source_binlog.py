@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from itertools import islice
+from typing import Final
 
-from kingbus_node.archive.positions import Anchor
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.positions import Anchor, file_position, find_entry
 from kingbus_node.binlog.constants import FIRST_POSITION, EventType
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.format_event import is_same_format
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.scan import CONTINUATION, event_of
 from kingbus_node.dbserver.client.short_dump import short_dump
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -19,6 +22,8 @@ from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.wire.errors import ErrorCode
+
+_MAX_OFFSET: Final = 2**32 - 1  # that a dump can ask for
 
 
 def refuse_unless_source(address: Address, server: ServerIdentity, state: LogState) -> None:
@@ -62,6 +67,22 @@ def read_anchor(login: Login, address: Address, at_source: FilePosition, earlier
     if position is None or not events or events[0][4] != EventType.FORMAT_DESCRIPTION:
         raise other_history(address)
     return Anchor(position, EventHeader.parse(events[0]).timestamp)
+
+
+def check_archive_end(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address) -> None:
+    """Raise OperationError unless the server's binlog has the last event of the archive, which ends at `end`. Raises
+    ServerError and StoreError.
+    """
+    position = file_position(end)
+    entry = None if position is None else find_entry(catalog, position, catalog.first_from(1) or 1, end.index)
+    if end.file is None or entry is None or entry.end_pos > _MAX_OFFSET or entry.packets[-1] >= CONTINUATION:
+        raise OperationError(
+            f"cannot compare the end of the archive with {address}. Run FLUSH BINARY LOGS there, and try again after "
+            "archive.interval"
+        )
+    event = bytes(event_of(memoryview(entry.payload), int(entry.packets[-1])))
+    if not has_event(login, address, FilePosition(end.file.source_name, entry.end_pos - len(event)), event):
+        raise other_history(address)
 
 
 def has_event(login: Login, address: Address, at_source: FilePosition, event: bytes) -> bool:

@@ -13,7 +13,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba import channel
@@ -25,7 +24,6 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.provision import journal
-from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.fill import Phase, change_back, change_settings, replace_data
 from kingbus_node.provision.load import end_earlier_load
 from kingbus_node.provision.resume import resume_position, set_position
@@ -71,8 +69,6 @@ class RestoreInto:
             self._replay(plan, record, listener, password)
             self._verify(plan)
             notes = [*restore_events(self._restore, self._session, record, self._session.tick), *self._notes(plan)]
-            if record.backup:
-                notes += inexact_column_warnings(self._session.connection, foreign=not is_backup_id(record.backup))
             record_skipped(self._session, plan.skipped)
             self._change_back(record, finished=True)
         except BaseException:
