@@ -15,7 +15,6 @@ from __future__ import annotations
 import json
 import re
 import secrets
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -25,7 +24,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError, NoObjectError
+from kingbus_node.archive.bucket import Bucket, BucketError, NoObjectError
 from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_layout, read_about, read_body
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.binlog.constants import Flavor
@@ -35,7 +34,6 @@ from kingbus_node.binlog.position import FilePosition
 PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
-_RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0)  # seconds; a server gives up on a dump that is not read for a minute
 _MANIFESTS: Final = "backups"
 _PARTS: Final = "backup-parts"
 _ID: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{6}", re.ASCII)
@@ -211,24 +209,12 @@ def _part_name(backup_id: str, number: int) -> str:
     return f"{_PARTS}/{backup_id}.{number:08d}"
 
 
-def _with_retries(job: Callable[[], _T]) -> _T:
-    """Run a request, and repeat it if the store fails: a hiccup must not end a transfer that has taken hours."""
-    for delay in _RETRY_DELAYS:
-        try:
-            return job()
-        except ColdObjectError:
-            raise
-        except BucketError:
-            time.sleep(delay)
-    return job()
-
-
 def _in_parallel(jobs: Iterable[Callable[[], _T]]) -> Iterator[_T]:
     """Yield the results of `jobs` in order. Unlike `Executor.map`, take a job only when a thread is free for it."""
     with ThreadPoolExecutor(_TRANSFERS, "backup") as pool:
         running: deque[Future[_T]] = deque()
         for job in jobs:
-            running.append(pool.submit(_with_retries, job))
+            running.append(pool.submit(job))
             while running and (len(running) >= _TRANSFERS or running[0].done()):
                 yield running.popleft().result()
         while running:

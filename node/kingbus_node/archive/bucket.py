@@ -19,7 +19,7 @@ import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, PreconditionError
 
 from kingbus_node.archive.store_errors import BucketError as BucketError
-from kingbus_node.archive.store_errors import describe, error_code
+from kingbus_node.archive.store_errors import OutageError, describe, error_code, is_outage
 from kingbus_node.archive.stores import Store, create_store, files_of, store_name
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.durable import fsync_directory
@@ -134,21 +134,29 @@ class Bucket:
         """Yield the name and Unix modification time of each object in `directory` that starts with `prefix`, in any
         order. Raises BucketError.
         """
-        try:
-            if self._directory is not None:
+        if self._directory is not None:
+            try:
                 yield from _files(self._directory / directory, prefix)
+            except OSError as error:
+                raise self._error("list", error) from error
+            return
+        after = ""
+        while True:  # one request for each page: SeaweedFS's own continuation can end early, or repeat a page
+            found = self._list_page(directory, after)
+            for path, modified in found:
+                name = path.removeprefix(f"{directory}/")
+                if name.startswith(prefix) and "/" not in name:
+                    yield name, modified
+            if len(found) < PAGE:
                 return
-            after = ""
-            while True:  # one request for each page: SeaweedFS's own continuation can end early, or repeat a page
-                pages = obstore.list(self._store, f"{directory}/", offset=after or None, chunk_size=PAGE)
-                found = [*islice((item for page in pages for item in page if item["path"] > after), PAGE)]
-                for item in found:
-                    name = item["path"].removeprefix(f"{directory}/")
-                    if name.startswith(prefix) and "/" not in name:
-                        yield name, item["last_modified"].timestamp()
-                if len(found) < PAGE:
-                    return
-                after = found[-1]["path"]
+            after = found[-1][0]
+
+    def _list_page(self, directory: str, after: str) -> list[tuple[str, float]]:
+        """Return the path and modification time of up to `PAGE` objects whose paths follow `after`."""
+        try:
+            pages = obstore.list(self._store, f"{directory}/", offset=after or None, chunk_size=PAGE)
+            found = islice((item for page in pages for item in page if item["path"] > after), PAGE)
+            return [(item["path"], item["last_modified"].timestamp()) for item in found]
         except (BaseError, OSError) as error:
             raise self._error("list", error) from error
 
@@ -186,7 +194,8 @@ class Bucket:
             raise self._error("delete from", error) from error
 
     def _error(self, action: str, error: Exception) -> BucketError:
-        return BucketError(f"cannot {action} {self.url}: {describe(error, self._endpoint, self._scheme)}")
+        kind = OutageError if self._directory is None and is_outage(error) else BucketError
+        return kind(f"cannot {action} {self.url}: {describe(error, self._endpoint, self._scheme)}")
 
 
 def _files(directory: Path, prefix: str) -> Iterator[tuple[str, float]]:

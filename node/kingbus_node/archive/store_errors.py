@@ -17,6 +17,7 @@ _OWN_ERROR: Final = re.compile(r"credential provider: BucketError: (.*)")
 _VARYING: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, max_retries: .*?(?= - )")
 """Query strings and timings. Without them a repeated error has the same text, and is logged once."""
 _MAX_LENGTH: Final = 200
+_TRY_AGAIN: Final = ("5", "408", "409", "429")  # how the HTTP statuses begin with which a store asks for a retry
 
 _CREDENTIALS: Final = "Check archive.credentials_file, or the credentials in the environment"
 _REGION: Final = "Set archive.region to the bucket's region"
@@ -49,13 +50,15 @@ _CERTIFICATE_FAULTS: Final = {
     "NotValidYet": "is not valid yet. Correct this machine's clock",
     "CaUsedAsEndEntity": "is a CA certificate. Give the store one with CA:FALSE, and set archive.tls.ca to its issuer",
 }
-_OTHER_FAULTS: Final = (
+_SETUP_FAULTS: Final = (
     ("HTTP request to an HTTPS server", "{endpoint} expects TLS. Use https:// in archive.endpoint"),
     ("InvalidContentType", "{endpoint} does not speak TLS. Check the scheme and port of archive.endpoint"),
     ("redirect without LOCATION", "the bucket is in another region. " + _REGION),
     ("/latest/api/token", "no credentials were found. Set archive.credentials_file"),
     ("/computeMetadata/", "no credentials were found. Set archive.credentials_file"),
     ("/metadata/identity/", "no credentials were found. Set archive.credentials_file"),
+)
+_NETWORK_FAULTS: Final = (
     ("dns error", "the host name of {endpoint} does not resolve. Check archive.endpoint and DNS"),
     ("TimedOut", "{endpoint} did not answer in time. Check the store and the network"),
     ("kind: Timeout", "{endpoint} did not answer in time. Check the store and the network"),
@@ -64,6 +67,20 @@ _OTHER_FAULTS: Final = (
 
 class BucketError(StoreError):
     """A request to the object store failed."""
+
+
+class OutageError(BucketError):
+    """A request failed in a way that may pass: the store is unreachable, overloaded or failing."""
+
+
+def is_outage(error: BaseException) -> bool:
+    """Return whether the same request may succeed later, without a change to the settings or the bucket."""
+    text = str(error)
+    if _OWN_ERROR.search(text) or _CERTIFICATE.search(text) or any(marker in text for marker, _ in _SETUP_FAULTS):
+        return False
+    if found := _STATUS.search(text):
+        return found[1].startswith(_TRY_AGAIN) or error_code(error) == "RequestTimeout"  # which S3 sends with 400
+    return True
 
 
 def error_code(error: BaseException) -> str:
@@ -85,7 +102,7 @@ def describe(error: BaseException, endpoint: str, scheme: str) -> str:
     if found := _CERTIFICATE.search(text):
         fault = _CERTIFICATE_FAULTS.get(found[1].removesuffix("Context"), f"is not valid ({found[1]})")
         return f"the TLS certificate of {endpoint} {fault}"
-    for marker, cause in _OTHER_FAULTS:
+    for marker, cause in (*_SETUP_FAULTS, *_NETWORK_FAULTS):
         if marker in text:
             return cause.format(endpoint=endpoint)
     if found := _STATUS.search(text):

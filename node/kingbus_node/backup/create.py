@@ -25,7 +25,7 @@ from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.provision.dump import Dump
-from kingbus_node.provision.dump_source import check_copyable, inexact_column_warnings, read_data_position
+from kingbus_node.provision.dump_source import check_copyable, read_data_position
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.provision.tool_output import ToolOutput
 from kingbus_node.store.errors import StoreError
@@ -67,9 +67,6 @@ def create_backup(
                 read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
             )
         check_copyable(connection, address, by_position=by_position)
-        if command is None:
-            for warning in inexact_column_warnings(connection):
-                warn(warning)
         identity = read_identity(connection)
         gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
     if by_position:

@@ -186,14 +186,14 @@ def fetch(backup_id: str, file: Path | None, path: Path) -> None:
         raise click.UsageError(f"{file} already exists: --file needs the name of a new file")
     with _reporting_errors():
         from kingbus_node.archive.backups import BackupStore
-        from kingbus_node.archive.bucket import Bucket
         from kingbus_node.archive.format import Keys
+        from kingbus_node.archive.patient_bucket import PatientBucket
         from kingbus_node.config.loader import load_archive_config
 
         settings = load_archive_config(path).archive  # a backup is of use even if the binlogs are unreadable
         if settings.url is None:
             raise click.ClickException(f"{path} does not set archive.url")
-        store = BackupStore(Bucket(settings), Keys.read(settings.encryption.key_file))
+        store = BackupStore(PatientBucket(settings), Keys.read(settings.encryption.key_file))
         chunks = store.read(store.get(backup_id))
         if file is None:
             sys.stdout.buffer.writelines(chunks)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from kingbus_node.archive.bucket import Bucket, ColdObjectError
+from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
+from kingbus_node.archive.patient_bucket import PatientBucket
 from kingbus_node.archive.positions import has_position
 from kingbus_node.archive.verify import format_time, replay
 from kingbus_node.binlog.position import FilePosition
@@ -42,7 +43,7 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
     """
     if settings.url is None:
         raise RestoreError("archive.url is not set in this configuration")
-    bucket, keys = Bucket(settings), Keys.read(settings.encryption.key_file)
+    bucket, keys = PatientBucket(settings), Keys.read(settings.encryption.key_file)
     found: dict[str, _Archive] = {}
     cold: dict[str, ColdObjectError] = {}
     for part_name in bucket.directories() if name is None or latest else [name]:

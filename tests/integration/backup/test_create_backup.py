@@ -153,23 +153,6 @@ def test_dump_under_load_has_exactly_its_gtids(site: Site) -> None:
 
 
 @EVERY_RELEASE
-def test_columns_that_a_dump_rounds_are_named(site: Site) -> None:
-    assert not site.create().stderr
-    site.source.sql(
-        "SET NAMES utf8mb4",
-        "CREATE TABLE shop.points (exact DOUBLE, fixed FLOAT(9, 2), rounded FLOAT, kept ENUM('é'), mood ENUM('😀')) "
-        "CHARACTER SET utf8mb4",
-    )
-    try:
-        dumped, copied = site.create(), site.create("--command", "echo pages")
-    finally:
-        site.source.sql("DROP TABLE shop.points")
-    assert (dumped.exit_code, copied.exit_code, copied.stderr) == (0, 0, "")
-    assert "shop.points.rounded." in dumped.stderr
-    assert "shop.points.mood." in dumped.stderr
-
-
-@EVERY_RELEASE
 def test_dump_has_programs_accounts_and_big_rows(site: Site) -> None:
     site.source.sql(
         "CREATE PROCEDURE shop.a_procedure() DO 1",

@@ -127,19 +127,6 @@ def test_manifest_is_not_written_without_all_parts(make) -> None:
     assert archive.states() == []
 
 
-def test_upload_survives_lost_responses(make, monkeypatch: pytest.MonkeyPatch) -> None:
-    archive, create = make(key="ab" * 32), Bucket.create
-
-    def lose_response(bucket: Bucket, name: str, data: bytes) -> bool:
-        if (created := create(bucket, name, data)) and name.startswith("backup-parts/"):
-            raise BucketError("timeout")
-        return created
-
-    monkeypatch.setattr(Bucket, "create", lose_response)
-    monkeypatch.setattr("kingbus_node.archive.backups._RETRY_DELAYS", (0,))
-    assert [*archive.store.read(archive.store.get(archive.add(1)))] == PARTS
-
-
 def test_manifest_keeps_its_stored_keys(make) -> None:
     archive = make()
     assert " ".join(asdict(archive.store.get(archive.add(1)))) == (
