@@ -209,11 +209,11 @@ class Node:
             self._cleanup.callback(self._archiver.stop)
             self._archiver.start()
         switcher = SourceSwitcher(config, self._log, cluster, self._ingest, self._supervisor.connections.replicas)
-        filtered_users = self._users_file.filtered_users
+        filtered_users, table_filters = self._users_file.filtered_users, self._users_file.table_filters
         recorder = FilteredRecorder(self._log, cluster, self._ingest.metadata, self._supervisor.connections)
         failover = FailoverController(config, self._log, cluster, self._ingest, switcher, filtered_users)
         commands = AdminCommands(
-            config, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings, filtered_users
+            config, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings, table_filters
         )
         serve_backend = ServeBackend(config, self._log, cluster, self._ingest, commands, self._lease)
         scrub = Scrub(directory, config.storage.scrub, lambda corruptions: self.backend.report_corruption(corruptions))

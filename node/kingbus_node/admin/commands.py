@@ -13,7 +13,8 @@ from inspect import signature
 from types import MethodType
 from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar, cast
 
-from kingbus_node.admin.views import Serving
+from kingbus_node.admin.views import Serving, UserFilter
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.filtered_replicas import without_filtered
@@ -89,11 +90,11 @@ class AdminCommands:
         switcher: SourceSwitcher,
         failover: FailoverController,
         init_warnings: Callable[[], Sequence[str]],
-        filtered_users: Callable[[], Sequence[str]],
+        table_filters: Callable[[], Mapping[str, TableFilter]],
     ) -> None:
         """`init_warnings` returns the warnings for when a new, empty cluster starts on this node."""
         self._init_warnings = init_warnings
-        self._filtered_users = filtered_users
+        self._table_filters = table_filters
         self._config = config
         self._log = log
         self._cluster = cluster
@@ -279,12 +280,14 @@ class AdminCommands:
         nodes = serving_nodes(self._cluster, config.raft.isolation)
         if (own := replica_address(config)) is not None:
             nodes[own] = True
+        filters = self._table_filters()
         return Serving(
             nodes=[str(node) for node in sorted(nodes, key=lambda node: (not nodes[node], str(node)))],
             server_id=config.serve.server_id,
             source_server_id=settings.effective_settings(config, state.metadata).server_id,
             log=json.dumps(state.to_json()),
-            filtered_users=self._filtered_users(),
+            filtered_users=list(filters),
+            filters=[UserFilter(user, one.include, one.exclude) for user, one in filters.items()],
         )
 
     def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> NewCluster:

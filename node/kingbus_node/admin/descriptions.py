@@ -265,6 +265,12 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "source_server_id": "The `server_id` with which the cluster reads from its source.",
         "log": "The state of the log, for `kingbus replicas add`. Its format is internal.",
         "filtered_users": "The users that have a table filter on this node.",
+        "filters": "The patterns of each of those users, for `kingbus replicas verify`.",
+    },
+    "UserFilter": {
+        "user": "The user's name.",
+        "include": "The patterns of the tables that the user gets.",
+        "exclude": "The patterns of the tables that it does not get, even if they are included.",
     },
     "Source": {
         "endpoint": "The source's HOST:PORT.",

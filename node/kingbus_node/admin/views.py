@@ -188,6 +188,15 @@ class Status:
 
 
 @dataclass(frozen=True, slots=True)
+class UserFilter:
+    """The patterns of a user's table filter."""
+
+    user: str
+    include: Sequence[str]
+    exclude: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
 class Serving:
     """What a server needs to know in order to become a replica of the cluster."""
 
@@ -196,6 +205,7 @@ class Serving:
     source_server_id: int
     log: str
     filtered_users: Sequence[str] = ()
+    filters: Sequence[UserFilter] = ()
 
 
 @dataclass(frozen=True, slots=True)

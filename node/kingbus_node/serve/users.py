@@ -463,10 +463,10 @@ class Users:
         accounts, _ = self._loaded.get()
         return accounts.get(user)
 
-    def filtered(self) -> list[str]:
-        """Return the names of the users that have a table filter."""
+    def table_filters(self) -> dict[str, TableFilter]:
+        """Return the table filter of each user that has one."""
         accounts, _ = self._loaded.get()
-        return [name for name, user in accounts.items() if user.tables is not None]
+        return {name: user.tables for name, user in accounts.items() if user.tables is not None}
 
     def problem(self) -> str:
         """Return why the current files could not be loaded, or "" if they were loaded."""
@@ -521,6 +521,10 @@ class UsersFileCheck:
         return self._users.problem()
 
     def filtered_users(self) -> list[str]:
-        """Return the names of the users that have a table filter, as of the last valid files."""
+        """Return the names of the users in `table_filters`."""
+        return list(self.table_filters())
+
+    def table_filters(self) -> dict[str, TableFilter]:
+        """Return the table filter of each user that has one, as of the last valid files."""
         self.problem()
-        return [] if self._users is None else self._users.filtered()
+        return {} if self._users is None else self._users.table_filters()
