@@ -23,8 +23,14 @@ class FillOptions:
     archive: str | None = None
     source_defaults_file: Path | None = None
     nodes: Sequence[Address] = ()
+    accept_differences: bool = False
 
 
+accept_differences_option: Final = click.option(
+    "--accept-differences",
+    is_flag=True,
+    help="Go on even if the server's data differs from what it should be. It is then no candidate and no donor.",
+)
 _OPTIONS: Final = (
     click.option("--from", "donor", type=ServerAddress(),
                  help="Copy this server, the source or a replica, instead of loading a backup."),
@@ -39,6 +45,7 @@ _OPTIONS: Final = (
     click.option("--node", "nodes", type=ServerAddress(), multiple=True,
                  help="Where the server reaches the cluster, such as a load balancer. Can be repeated. By default, "
                       "the nodes' own addresses."),
+    accept_differences_option,
 )  # fmt: skip
 
 

@@ -117,6 +117,7 @@ def read_origin(client: AdminClient, session: DbaSession, cluster: ClusterView, 
         donor=options.donor,
         method=Method(options.method),
         backup=options.backup,
+        accept_differences=options.accept_differences,
     )
 
 

@@ -7,9 +7,10 @@ The table is InnoDB, so `CommandRecord.statement` can be part of the transaction
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import dataclass
-from enum import StrEnum
-from typing import Any, Final, Self
+from enum import IntEnum, StrEnum
+from typing import Any, Final, Self, TypeVar
 
 from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -35,6 +36,15 @@ CREATE_PLACEHOLDER: Final = (
 DROP: Final = f"DROP DATABASE IF EXISTS {JOURNAL_SCHEMA}"
 _MARK: Final = "report_user"  # any text will do for it, and it changes nothing
 UNMARK_RESTART: Final = ("RESET PERSIST IF EXISTS skip_replica_start", f"RESET PERSIST IF EXISTS {_MARK}")
+
+_T = TypeVar("_T")
+
+
+class Attachment(IntEnum):
+    """The rows that follow a command's record, and that stay when it is replaced. Earlier releases ignore them."""
+
+    REPORT = 2
+    OWN_PARTS = 3
 
 
 class Command(StrEnum):
@@ -84,6 +94,20 @@ def delete(session: DbaSession) -> tuple[str, ...]:
     return (DROP, *CREATE_PLACEHOLDER) if read_marks(session) else (DROP,)
 
 
+def attach(kind: Attachment, value: object) -> str:
+    """Return the statement that saves a dataclass beside the command's record."""
+    return f"REPLACE INTO {_TABLE} VALUES ({kind.value}, {quote(json.dumps(encode(value)))})"
+
+
+def read_attachment(session: DbaSession, kind: Attachment, parse: Callable[[Any], _T]) -> _T | None:
+    """Return what `parse` makes of an attachment's JSON value, if there is one. Raises ServerError, OperationError."""
+    text = _read_row(session, kind.value)
+    try:
+        return parse(json.loads(text)) if text else None
+    except (ValueError, TypeError) as error:
+        raise _unreadable(session) from error
+
+
 def unfinished_command(session: DbaSession) -> Command | None:
     """Return the command that has begun to change the server, and not finished. Raises ServerError, OperationError."""
     values = _read(session)
@@ -103,8 +127,12 @@ def restart_mark(session: DbaSession) -> Command | None:
     return next((command for command in Command if mark == f"kingbus {command}"), None)
 
 
+def _read_row(session: DbaSession, number: int) -> str:
+    return session.value(f"SELECT json FROM {_TABLE} WHERE id = {number}") if has_table(session, _TABLE) else ""
+
+
 def _read(session: DbaSession) -> dict[str, Any] | None:
-    text = has_table(session, _TABLE) and session.value(f"SELECT json FROM {_TABLE}")
+    text = _read_row(session, 1)
     if not text or text == _PLACEHOLDER:
         return None
     try:

@@ -58,6 +58,7 @@ class Origin:
     donor: Address | None = None
     method: Method = Method.AUTO
     backup: str | None = None
+    accept_differences: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,14 @@ from kingbus_node.dbserver.queries import Queries
 
 FLUSH_PRIVILEGES: Final = "FLUSH LOCAL PRIVILEGES"
 
+_COLUMNS: Final = {
+    "SHOW DATABASES": "show_db_priv",
+    "CREATE TEMPORARY TABLES": "create_tmp_table_priv",
+    "REPLICATION SLAVE": "repl_slave_priv",
+    "REPLICATION CLIENT": "repl_client_priv",
+}
+"""The columns of mysql.user that are not spelled like their privileges."""
+
 
 def accounts_by_plugin(server: Queries) -> dict[str, tuple[str, int]]:
     """Return for each authentication plugin its first account, and how many it has. Raises ServerError."""
@@ -31,6 +39,8 @@ def activate_accounts(session: DbaSession) -> None:
     own = f"mysql.global_grants WHERE USER = {quote(user)} AND HOST = {quote(host)}"
     missing: set[str] = set()
     if session.dialect.has_dynamic_privileges:
+        if session.value("SELECT CURRENT_ROLE()") != "NONE":
+            _detach_from_roles(session, user, host)
         dynamic = {name for name in session.grants.global_privileges if "_" in name}
         missing = dynamic - {name for (name,) in session.query(f"SELECT PRIV FROM {own}")}
     if not missing:
@@ -42,3 +52,20 @@ def activate_accounts(session: DbaSession) -> None:
         FLUSH_PRIVILEGES,
         f"DELETE FROM {own} AND PRIV IN ({', '.join(map(quote, missing))})",
     )
+
+
+def _detach_from_roles(session: DbaSession, user: str, host: str) -> None:
+    """Make the static privileges that a MySQL session has from roles its own. It would lose those with any flush that
+    does not find the roles, while it keeps the ones that its account had at SET ROLE NONE.
+    """
+    account = f"User = {quote(user)} AND Host = {quote(host)}"
+    held = {_COLUMNS.get(name, f"{name.replace(' ', '_').lower()}_priv") for name in session.grants.global_privileges}
+    columns = [str(name) for name, *_ in session.query("SHOW COLUMNS FROM mysql.user") if str(name).lower() in held]
+    if rows := session.table(f"SELECT {', '.join(columns)} FROM mysql.user WHERE {account}"):
+        before = ", ".join(f"{name} = {quote(str(value))}" for name, value in rows[0].items())
+        create, undo = [], f"UPDATE mysql.user SET {before} WHERE {account}"
+    else:
+        values = f"User = {quote(user)}, Host = {quote(host)}, account_locked = 'Y'"
+        create, undo = [f"INSERT INTO mysql.user SET {values}"], f"DELETE FROM mysql.user WHERE {account}"
+    granted = ", ".join(f"{name} = 'Y'" for name in columns)
+    session.run(*create, f"UPDATE mysql.user SET {granted} WHERE {account}", FLUSH_PRIVILEGES, "SET ROLE NONE", undo)

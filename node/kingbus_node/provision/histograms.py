@@ -1,0 +1,61 @@
+"""Builds the optimizer's histograms that a dump asks for. The load cannot, because read_only is on: the server then
+answers such a statement with a message, and no error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import ServerError
+
+_NAME: Final = rb"`(?:[^`\n]|``)+`"
+_LINE: Final = re.compile(
+    rb"\n(?:USE (?P<database>%b)|(?:/\*!80002 )?ANALYZE TABLE (?P<table>%b) "
+    rb"(?P<clause>UPDATE HISTOGRAM ON %b WITH \d+ BUCKETS(?: AUTO UPDATE)?)(?: \*/)?);" % (_NAME, _NAME, _NAME)
+)
+_LONGEST_LINE: Final = 1024  # bytes, with two names of 64 characters
+_TIMEOUT: Final = 86_400.0
+
+
+class Histograms:
+    """The histograms of one dump."""
+
+    def __init__(self) -> None:
+        self._statements: list[str] = []
+
+    def collect(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks of a dump unchanged, and note its histograms."""
+        database, rest = b"", b""
+        for chunk in chunks:
+            text, end = rest + chunk, 0
+            for line in _LINE.finditer(text):
+                database, end = line["database"] or database, line.end()
+                if line["table"] and database:
+                    statement = b"ANALYZE LOCAL TABLE %b.%b %b" % (database, line["table"], line["clause"])
+                    self._statements.append(statement.decode(errors="surrogateescape"))
+            rest = text[max(end, len(text) - _LONGEST_LINE) :]
+            yield chunk
+
+    def build(self, session: DbaSession) -> None:
+        """Build them on the server that has loaded the dump. Its accounts must not be in effect yet, because read_only
+        is off meanwhile. Raises ServerError and OperationError.
+        """
+        before, restore = read_position(session), "SET GLOBAL read_only = ON"
+        for done, statement in enumerate(self._statements):
+            session.observer.progress("Building histograms", done, len(self._statements), "columns")
+            try:
+                session.run("SET GLOBAL read_only = OFF", statement, restore, timeout=_TIMEOUT)
+            except ServerError:
+                with contextlib.suppress(ServerError):  # the next run will do it
+                    session.run(restore)
+                raise
+        if read_position(session) != before:
+            raise OperationError(
+                f"a client has written to {session.address}. Keep all clients away, and run this again", Reason.IN_USE
+            )

@@ -1,0 +1,150 @@
+"""Keeps the accounts that belong to a server's machine, while a copy replaces all others. Functions raise ServerError.
+
+Packages and container images create such accounts for probes and maintenance scripts, each with a password that only
+that machine has. So an account is kept if it can log in only from the server's own host, and has a password or another
+way to authenticate. It is kept with its privileges, but without its roles.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus_node.dbserver.dba.databases import has_table
+from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.executor import Executor
+from kingbus_node.dbserver.facts.grants import Grants
+from kingbus_node.dbserver.queries import Queries
+
+_KEPT: Final = "mysql.kingbus_kept_accounts"
+"""Outlives the command, so that later comparisons allow for these accounts."""
+FORGET_KEPT: Final = f"DROP TABLE IF EXISTS {_KEPT}"
+
+_LOCAL_HOSTS: Final = "'localhost', '127.0.0.1', '::1'"
+_PRIVILEGE_TABLES: Final = ("global_grants", "db", "tables_priv", "columns_priv", "procs_priv")
+_PASSWORD_PLUGINS: Final = (
+    "",
+    "mysql_native_password",
+    "mysql_old_password",
+    "caching_sha2_password",
+    "sha256_password",
+)
+_WITHOUT_DATA: Final = frozenset(
+    ("USAGE", "PROCESS", "RELOAD", "LOCK TABLES", "REPLICATION CLIENT", "BINLOG MONITOR", "SLAVE MONITOR")
+)
+"""The privileges that give no access to any table."""
+
+_Row = Mapping[str, str | None]
+
+
+@dataclass(frozen=True, slots=True)
+class OwnAccount:
+    """An account, and its rows in each grant table. They hold its password hash. The field names are stored."""
+
+    user: str
+    host: str
+    rows: Mapping[str, Sequence[Mapping[str, str | None]]] = field(repr=False)
+
+    def __str__(self) -> str:
+        return f"{quote(self.user)}@{quote(self.host)}"
+
+
+def read_own_accounts(server: Queries, administrators: Collection[str], *, has_copy: bool) -> list[OwnAccount]:
+    """Return the accounts to keep. `administrators`: the users that the command logs in as, which are the source's
+    afterwards. `has_copy`: the server has the source's accounts of an earlier time, some of which may have been dropped
+    since. Then only those are kept that were kept before, or that have no access to data.
+    """
+    main = _account_table(server)
+    if not has_table(server, f"mysql.{main}"):  # a load was interrupted
+        return []
+    tables = [main, *(name for name in _PRIVILEGE_TABLES if has_table(server, f"mysql.{name}"))]
+    kept_before, found = kept_accounts(server), []
+    for row in server.table(f"SELECT * FROM mysql.{main} WHERE Host IN ({_LOCAL_HOSTS}) AND User <> ''"):
+        user, host = str(row["User"]), str(row["Host"])
+        if user in administrators or not _authenticates(row):
+            continue
+        if has_copy and (user, host) not in kept_before and _may_reach_data(server, user, host):
+            continue
+        found.append(OwnAccount(user, host, {table: _read_rows(server, table, user, host) for table in tables}))
+    return found
+
+
+def put_back_accounts(server: Executor, accounts: Sequence[OwnAccount]) -> list[OwnAccount]:
+    """Write those accounts into the grant tables that the copy lacks, or has with another password, and return them.
+    They take effect with the copy's own.
+    """
+    kept = [account for account in accounts if not _has_same_login(server, account)]
+    if kept:
+        names = ", ".join(f"({quote(account.user)}, {quote(account.host)})" for account in kept)
+        server.run(
+            f"CREATE TABLE IF NOT EXISTS {_KEPT} (user VARCHAR(128), host VARCHAR(60), PRIMARY KEY (user, host)) "
+            "ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin",
+            f"REPLACE INTO {_KEPT} VALUES {names}",
+            *(statement for account in kept for statement in _writes(server, account)),
+        )
+    return kept
+
+
+def kept_accounts(server: Queries) -> set[tuple[str, str]]:
+    """Return the user and host of each account that this server, or the one that it was copied from, has kept."""
+    rows = server.query(f"SELECT user, host FROM {_KEPT}") if has_table(server, _KEPT) else ()
+    return {(str(user), str(host)) for user, host in rows}
+
+
+def _account_table(server: Queries) -> str:
+    return "global_priv" if has_table(server, "mysql.global_priv") else "user"
+
+
+def _read_rows(server: Queries, table: str, user: str, host: str) -> Sequence[_Row]:
+    return server.table(f"SELECT * FROM mysql.{table} WHERE User = {quote(user)} AND Host = {quote(host)}")
+
+
+def _attributes(row: _Row) -> Mapping[str, object]:
+    """Return the attributes of an account's row. mysql.global_priv has them as JSON."""
+    return dict(json.loads(row["Priv"] or "{}")) if "Priv" in row else row
+
+
+def _login(row: _Row) -> tuple[object, ...]:
+    attributes = _attributes(row)
+    secret = attributes.get("authentication_string") or attributes.get("Password")
+    return attributes.get("plugin") or "", secret, attributes.get("auth_or")
+
+
+def _authenticates(row: _Row) -> bool:
+    """Return whether an account can log in, and not without any proof. The server's built-in ones are locked."""
+    plugin, secret, _ = _login(row)
+    is_locked = _attributes(row).get("account_locked") in ("Y", True)
+    return not is_locked and (bool(secret) or plugin not in _PASSWORD_PLUGINS)
+
+
+def _may_reach_data(server: Queries, user: str, host: str) -> bool:
+    try:
+        lines = [str(line) for (line,) in server.query(f"SHOW GRANTS FOR {quote(user)}@{quote(host)}")]
+    except QueryError:  # it is in the table, but not in effect
+        return True
+    granted = Grants.parse(lines).granted  # without roles, proxies, columns and routines
+    return len(granted) < len(lines) or any(grant.privileges - _WITHOUT_DATA for grant in granted)
+
+
+def _has_same_login(server: Queries, account: OwnAccount) -> bool:
+    table = _account_table(server)
+    copied = _read_rows(server, table, account.user, account.host)
+    return list(map(_login, copied)) == list(map(_login, account.rows.get(table, ())))
+
+
+def _writes(server: Queries, account: OwnAccount) -> Iterator[str]:
+    for table, rows in account.rows.items():
+        if not rows:
+            continue
+        # The copy's tables may be those of an older series.
+        columns = {str(name).lower() for name, *_ in server.query(f"SHOW COLUMNS FROM mysql.{table}")}
+        for row in rows:
+            values = ", ".join(
+                f"{quote_name(name)} = {'NULL' if value is None else quote(value)}"
+                for name, value in row.items()
+                if name.lower() in columns
+            )
+            yield f"REPLACE INTO mysql.{table} SET {values}"
