@@ -15,6 +15,7 @@ from kingbus_node.binlog.constants import BINLOG_MAGIC, HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
+from kingbus_node.cli.cluster_binlogs import ApiBinlogs
 from kingbus_node.cli.fill_options import FillOptions
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.provision import log_in, provisioning
@@ -95,6 +96,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
         filtered_users=[str(user) for user in items(field(serving, "filtered_users"))],
         forget_filtered=forget_filtered,
         read_created=partial(_read_created, client),
+        binlogs=ApiBinlogs(client),
     )
 
 

@@ -20,6 +20,7 @@ from kingbus_node.dbserver.dba.settings import Settings
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.provision.cluster_binlogs import ClusterBinlogs
 from kingbus_node.provision.follow import position_goal
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState, accepted_purged
@@ -44,6 +45,7 @@ class ClusterView:
     filtered_users: Collection[str]
     forget_filtered: Callable[[str], None]  # tells the cluster that a filtered replica's data has been replaced
     read_created: Callable[[FilePosition], int | None]  # `Anchor.created`; None if no dump can start at the position
+    binlogs: ClusterBinlogs
 
     @property
     def executed(self) -> ExecutedSet:
