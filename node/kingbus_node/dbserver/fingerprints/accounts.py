@@ -1,0 +1,62 @@
+"""Reads the accounts and roles from the grant tables, which a load fills before it puts them into effect."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from kingbus_node.dbserver.fingerprints.model import Fingerprint, ObjectName, Part, Scope, digest, digests
+from kingbus_node.dbserver.queries import Queries
+
+
+class _GrantTable(NamedTuple):
+    name: str
+    part: Part
+    user: str = "user"  # the columns that name the account
+    host: str = "host"
+
+
+_GRANT_TABLES: Final = (
+    *(_GrantTable(name, Part.PRIVILEGES) for name in ("global_grants", "db", "tables_priv", "columns_priv")),
+    *(_GrantTable(name, Part.PRIVILEGES) for name in ("procs_priv", "proxies_priv")),
+    *(_GrantTable(name, Part.ROLES) for name in ("roles_mapping", "default_roles")),
+    _GrantTable("role_edges", Part.ROLES, "to_user", "to_host"),
+)
+_BUILT_IN: Final = ("mysql.sys", "mysql.session", "mysql.infoschema", "mariadb.sys")
+"""The users at localhost that belong to the server's release."""
+_HISTORY: Final = frozenset({"timestamp", "grantor", "password_last_changed", "version_id"})
+"""The fields that say when and by whom an account was changed."""
+_UNSET: Final[tuple[object, ...]] = (None, "", "N", "0", "0.000000", 0, {}, [])
+"""The values that are left out, so that a field which a later version has added makes no difference."""
+
+
+def read_accounts(server: Queries, scope: Scope) -> Iterator[tuple[ObjectName, Fingerprint]]:
+    """Yield each account's fingerprint, which has only a short digest of a password's hash. Raises ServerError."""
+    existing = {str(name) for (name,) in server.query("SHOW TABLES FROM mysql")}
+    accounts: dict[ObjectName, dict[Part, list[str]]] = {}
+    # Where global_priv exists, mysql.user is a view of it.
+    main = _GrantTable("global_priv" if "global_priv" in existing else "user", Part.LOGIN)
+    for name, fields in _rows(server, main):
+        if scope(name) and not (name.name in _BUILT_IN and name.host == "localhost"):
+            fields |= json.loads(str(fields.pop("priv", None) or "{}"))
+            privileges = {key: fields.pop(key) for key in list(fields) if key == "access" or key.endswith("_priv")}
+            accounts[name] = defaultdict(list, {Part.LOGIN: [_digest(fields)], Part.PRIVILEGES: [_digest(privileges)]})
+    for table in _GRANT_TABLES:
+        if accounts and table.name in existing:
+            for name, fields in _rows(server, table):
+                if name in accounts:
+                    accounts[name][table.part].append(table.name + _digest(fields))
+    for name, parts in accounts.items():
+        yield name, Fingerprint(digests({part: sorted(rows) for part, rows in parts.items()}))
+
+
+def _rows(server: Queries, table: _GrantTable) -> Iterator[tuple[ObjectName, dict[str, object]]]:
+    for row in server.table(f"SELECT * FROM mysql.{table.name}"):
+        fields: dict[str, object] = {column.lower(): value for column, value in row.items()}
+        yield ObjectName.of_account(str(fields.pop(table.user)), str(fields.pop(table.host))), fields
+
+
+def _digest(fields: Mapping[str, object]) -> str:
+    return digest(sorted([key, value] for key, value in fields.items() if key not in _HISTORY and value not in _UNSET))

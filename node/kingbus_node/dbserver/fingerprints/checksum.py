@@ -1,0 +1,44 @@
+"""The SQL with which a server sums up rows.
+
+Each value becomes a short ASCII text, each row the CRC32 of these texts, and a range of rows the sum of those, in which
+neither their order nor repeated rows get lost. CRC32 is the only hash that every server has and that costs less than
+reading the row. A change to the rows goes unnoticed with a chance of about one in four billion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.fingerprints.definition import Column
+
+INTEGER_TYPES: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint"})
+TEMPORAL_TYPES: Final = frozenset({"date", "time", "datetime", "timestamp"})
+_END_OF_TIME: Final = "TIMESTAMP '2038-01-19 03:14:07.999999'"  # MariaDB 11.5 moved it to 2106
+
+
+def sum_of_rows(columns: Iterable[Column]) -> str:
+    """Return the select list for the number of rows and the sum of their checksums, for a neutral session."""
+    # A virtual column stores nothing, and may depend on the session or the time. Its formula is in the definition.
+    # No value's text is empty or has a comma, so NULL, which CONCAT_WS skips, differs from all and keeps its place.
+    values = ", ',', ".join(_text(column) for column in columns if not column.is_virtual) or "''"
+    # CRC32 is linear, so one sum of them often stays the same when two rows swap values. The second CRC32 reads the
+    # first as decimal digits, which is not linear.
+    return f"COUNT(*), SUM(CRC32(CRC32(CONCAT_WS('', {values}))))"
+
+
+def _text(column: Column) -> str:
+    name = quote_name(column.name)
+    if column.period_edge == "end":
+        return f"IF({name} >= {_END_OF_TIME}, 'current', {name})"
+    if column.type in INTEGER_TYPES or column.type in TEMPORAL_TYPES or column.type == "decimal":
+        return name
+    if column.type in ("float", "double"):
+        return f"{name} * 1e0"  # prints every digit, and unlike an addition keeps the sign of zero
+    if column.type in ("bit", "year"):
+        return f"{name} + 0"
+    if column.type in ("enum", "set"):
+        # The number tells an invalid value from a member ''. The bytes show members that a definition prints as '?'.
+        return f"CAST({name} AS UNSIGNED), ':', CRC32({name})"
+    return f"CRC32({name})"  # of the stored bytes: nothing is converted, and no result exceeds max_allowed_packet

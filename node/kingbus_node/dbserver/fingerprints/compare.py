@@ -1,0 +1,217 @@
+"""Compares a snapshot with stored fingerprints, or with another snapshot.
+
+Both sides of a table are summed up in the ranges of the expected side. Functions raise ServerError, and what a
+snapshot's tick raises.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
+from typing import Final, NamedTuple
+
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.fingerprints.model import (
+    SPELLED_BY_SERIES,
+    WHOLE_TABLE,
+    Chunk,
+    Comparison,
+    Difference,
+    DifferenceKind,
+    Fingerprint,
+    Fingerprints,
+    KeyRange,
+    Kind,
+    ObjectName,
+    Part,
+    RowSum,
+    Scope,
+    everything,
+)
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
+from kingbus_node.dbserver.fingerprints.tables import Catalog, Table, for_each_table
+from kingbus_node.dbserver.fingerprints.take import read_other_objects
+
+_MOST_TO_NARROW: Final = 8  # ranges of a table. With more, the rows are too many to name
+_PIECES: Final = 16  # into which a range is cut in each round
+_ROUNDS: Final = 6
+
+
+class _Pair(NamedTuple):
+    """A range's sums on both sides."""
+
+    range: KeyRange
+    expected: RowSum
+    actual: RowSum
+
+    @property
+    def most_rows(self) -> int:
+        return max(self.expected.rows, self.actual.rows)
+
+
+def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope = everything) -> Comparison:
+    objects = expected.within(scope).objects
+    findings = _Findings(expected.dialect, actual.dialect)
+    others = {name: one for name, one in objects.items() if name.kind is not Kind.TABLE}
+    findings.compare_objects(others, read_other_objects(actual, scope))
+    catalog = Catalog(actual, scope, expected.dialect)
+
+    def start(name: ObjectName) -> Callable[[], None]:
+        stored, table = objects[name], catalog.open(name)
+        findings.compare_definitions(name, stored.definition, table.definition.digests)
+        if not (stored.chunks and table.has_rows):
+            return lambda: None
+        chunks = stored.chunks if stored.key == table.key_digest else _as_one(stored.chunks)
+        started = {chunk.range: table.start(chunk.range) for chunk in chunks}
+
+        def finish() -> None:
+            pairs = _pairs(chunks, table, started)
+            findings.compare_rows(name, pairs, lambda: _describe_ranges(table, _unequal(pairs)))
+
+        return finish
+
+    for_each_table([actual], findings.compare_tables(objects.keys() - others.keys(), catalog.types.keys()), start)
+    return findings.result()
+
+
+def compare_snapshots(expected: Snapshot, actual: Snapshot, scope: Scope = everything) -> Comparison:
+    """Read both servers at the same time. Where few rows differ, name them."""
+    findings = _Findings(expected.dialect, actual.dialect)
+    findings.compare_objects(read_other_objects(expected, scope), read_other_objects(actual, scope))
+    originals, copies = Catalog(expected, scope, expected.dialect), Catalog(actual, scope, expected.dialect)
+
+    def start(name: ObjectName) -> Callable[[], None]:
+        original, copy = originals.open(name), copies.open(name)
+        findings.compare_definitions(name, original.definition.digests, copy.definition.digests)
+        if not (original.has_rows and copy.has_rows):
+            return lambda: None
+        read_pairs = _start_both(original, copy)
+
+        def finish() -> None:
+            pairs = read_pairs()
+            findings.compare_rows(name, pairs, lambda: _locate(original, copy, _unequal(pairs)))
+
+        return finish
+
+    for_each_table([expected, actual], findings.compare_tables(originals.types.keys(), copies.types.keys()), start)
+    return findings.result()
+
+
+class _Findings:
+    """Collects a `Comparison`."""
+
+    def __init__(self, expected: Dialect, actual: Dialect) -> None:
+        is_same_series = (expected.flavor, expected.series) == (actual.flavor, actual.series)
+        self._uncertain = frozenset() if is_same_series else SPELLED_BY_SERIES
+        self._differences: list[Difference] = []
+        self._not_compared: list[Difference] = []
+        self._tables = self._rows = self._objects = 0
+
+    def compare_objects(
+        self, expected: Mapping[ObjectName, Fingerprint], actual: Mapping[ObjectName, Fingerprint]
+    ) -> None:
+        self._objects += len(expected)
+        for name in self._compare_names(expected.keys(), actual.keys()):
+            self.compare_definitions(name, expected[name].definition, actual[name].definition)
+
+    def compare_tables(self, expected: Collection[ObjectName], actual: Collection[ObjectName]) -> list[ObjectName]:
+        """Return the tables that both sides have."""
+        self._tables += len(expected)
+        return self._compare_names(expected, actual)
+
+    def compare_definitions(self, name: ObjectName, expected: Mapping[Part, str], actual: Mapping[Part, str]) -> None:
+        unequal = [part for part in Part if expected.get(part) != actual.get(part)]
+        if parts := tuple(part for part in unequal if part not in self._uncertain):
+            self._differences.append(Difference(name, DifferenceKind.DEFINITION, parts))
+        if parts := tuple(part for part in unequal if part in self._uncertain):
+            self._not_compared.append(Difference(name, DifferenceKind.DEFINITION, parts))
+
+    def compare_rows(self, name: ObjectName, pairs: Sequence[_Pair], locate: Callable[[], Sequence[str]]) -> None:
+        expected = RowSum.total([pair.expected for pair in pairs])
+        actual = RowSum.total([pair.actual for pair in pairs])
+        self._rows += expected.rows
+        if expected != actual:
+            self._differences.append(
+                Difference(name, DifferenceKind.ROWS, (), expected.rows, actual.rows, tuple(locate()))
+            )
+
+    def result(self) -> Comparison:
+        def in_order(found: Sequence[Difference]) -> tuple[Difference, ...]:
+            return tuple(sorted(found, key=lambda one: (one.name.kind is not Kind.TABLE, one.name)))
+
+        return Comparison(
+            in_order(self._differences), in_order(self._not_compared), self._tables, self._rows, self._objects
+        )
+
+    def _compare_names(self, expected: Collection[ObjectName], actual: Collection[ObjectName]) -> list[ObjectName]:
+        self._differences += [Difference(name, DifferenceKind.MISSING) for name in expected if name not in actual]
+        self._differences += [Difference(name, DifferenceKind.EXTRA) for name in actual if name not in expected]
+        return [name for name in expected if name in actual]
+
+
+def _start_both(
+    leader: Table, follower: Table, within: KeyRange = WHOLE_TABLE, rows: int = 0
+) -> Callable[[], list[_Pair]]:
+    """Start to sum up both tables in the chunks of `leader`. Return the function that waits for the pairs."""
+    has_same_key = leader.key_digest == follower.key_digest
+    followed = {} if has_same_key else {WHOLE_TABLE: follower.start(WHOLE_TABLE)}
+    started = []
+    for chunk in leader.start_chunks(within, rows):
+        started.append(chunk)
+        if has_same_key:
+            followed[chunk.range] = follower.start(chunk.range)
+
+    def finish() -> list[_Pair]:
+        chunks = leader.finish(started, within)
+        return _pairs(chunks if has_same_key else _as_one(chunks), follower, followed)
+
+    return finish
+
+
+def _as_one(chunks: Sequence[Chunk]) -> tuple[Chunk, ...]:
+    return (Chunk(WHOLE_TABLE, RowSum.total([chunk.sum for chunk in chunks])),)
+
+
+def _pairs(chunks: Sequence[Chunk], table: Table, started: Mapping[KeyRange, Future[RowSum]]) -> list[_Pair]:
+    return [_Pair(keys, expected, table.wait(started.get(keys) or table.start(keys))) for keys, expected in chunks]
+
+
+def _unequal(pairs: Sequence[_Pair]) -> list[_Pair]:
+    return [pair for pair in pairs if pair.expected != pair.actual]
+
+
+def _locate(original: Table, copy: Table, pairs: Sequence[_Pair]) -> list[str]:
+    """Narrow the ranges that differ, down to single rows if they are few, and word them."""
+    key = copy.key
+    if key is None or original.key_digest != copy.key_digest:
+        return []
+    for _ in range(_ROUNDS):
+        if len(pairs) > _MOST_TO_NARROW:
+            break
+        pairs = [piece for pair in pairs for piece in _narrow(original, copy, pair)]
+    if len(pairs) > _MOST_TO_NARROW or any(pair.most_rows > 1 for pair in pairs):
+        return _describe_ranges(copy, pairs)
+    rows = (table.key_at(pair.range, 0) for pair in pairs for table in (original, copy))
+    return [key.describe_row(row) for row in dict.fromkeys(rows) if row is not None]
+
+
+def _narrow(original: Table, copy: Table, pair: _Pair) -> list[_Pair]:
+    if pair.most_rows <= 1:
+        return [pair]
+    rows = -(-pair.most_rows // _PIECES)
+    if pair.expected.rows >= pair.actual.rows:
+        pieces = _start_both(original, copy, pair.range, rows)()
+    else:
+        swapped = _start_both(copy, original, pair.range, rows)()
+        pieces = [_Pair(keys, expected, actual) for keys, actual, expected in swapped]
+    return _unequal(pieces) or [pair]  # a table outside the snapshot may have changed again
+
+
+def _describe_ranges(table: Table, pairs: Sequence[_Pair]) -> list[str]:
+    merged: list[KeyRange] = []
+    for pair in pairs:
+        if merged and merged[-1].last == pair.range.after:
+            merged[-1] = KeyRange(merged[-1].after, pair.range.last)
+        else:
+            merged.append(pair.range)
+    return [table.key.describe(keys) for keys in merged if table.key is not None and keys != WHOLE_TABLE]

@@ -1,0 +1,128 @@
+"""The key by which a table is cut into chunks: the SQL for its ranges, and their wording."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.fingerprints.checksum import INTEGER_TYPES, TEMPORAL_TYPES
+from kingbus_node.dbserver.fingerprints.definition import Column, Definition
+from kingbus_node.dbserver.fingerprints.model import Bound, KeyRange, digest
+
+_NUMBERS: Final = INTEGER_TYPES | {"decimal", "year", "bit", "enum"}
+_QUOTED: Final = TEMPORAL_TYPES | {"uuid", "inet4", "inet6"}
+_STRINGS: Final = frozenset({"char", "varchar", "binary", "varbinary"})
+_CODECS: Final = {"utf8mb3": "utf-8", "utf8mb4": "utf-8", "ascii": "ascii", "latin1": "cp1252", "": "ascii"}
+_REVERSED: Final = str.maketrans("<>", "><")
+
+
+@dataclass(frozen=True, slots=True)
+class KeyColumn:
+    column: Column
+    is_descending: bool
+
+    @property
+    def selected(self) -> str:
+        """The SQL for its value in a bound."""
+        name = quote_name(self.column.name)
+        if self.column.type in _STRINGS:
+            return f"HEX({name})"
+        return f"{name} + 0" if self.column.type in _NUMBERS else f"CONCAT({name})"
+
+    def condition(self, operator: str, value: str) -> str:
+        """Compare the column with a value in the order of the index, so that ``>`` means later."""
+        name, operator = quote_name(self.column.name), self.in_value_order(operator)
+        if self.column.type == "enum" and operator != "=":
+            # A server finds no range of an index for < or > on an ENUM.
+            number, members = int(value), range(len(self.column.members) + 1)
+            beyond = members[number + 1 :] if ">" in operator else members[:number]
+            chosen = [*beyond, number] if "=" in operator else beyond
+            return f"{name} IN ({', '.join(map(str, chosen))})" if chosen else "FALSE"
+        if self.column.type in _STRINGS:
+            return f"{name} {operator} _{self.column.charset or 'binary'} X'{value}'"
+        return f"{name} {operator} {value if self.column.type in _NUMBERS else quote(value)}"
+
+    def in_value_order(self, operator: str) -> str:
+        return operator.translate(_REVERSED) if self.is_descending else operator
+
+    def readable(self, value: str) -> str:
+        """Return a value as a literal for a person."""
+        if self.column.type == "enum":
+            return ("''", *self.column.members)[int(value)]
+        if self.column.type not in _STRINGS:
+            return value if self.column.type in _NUMBERS else quote(value)
+        codec = _CODECS.get(self.column.charset)
+        text = bytes.fromhex(value).decode(codec, errors="surrogateescape") if codec else None
+        return quote(text) if text is not None and text.isprintable() else f"X'{value}'"
+
+
+@dataclass(frozen=True, slots=True)
+class ChunkKey:
+    """The leading columns of a unique index, as far as their values can be written as exact literals."""
+
+    index: str
+    columns: tuple[KeyColumn, ...]
+    is_unique: bool
+
+    @classmethod
+    def of(cls, definition: Definition) -> ChunkKey | None:
+        if definition.key is None or definition.engine == "memory":  # its indexes are hashes by default
+            return None
+        columns: list[KeyColumn] = []
+        for column, is_descending in definition.key.parts:
+            if column.type not in _NUMBERS | _QUOTED | _STRINGS or column.period_edge:
+                break
+            columns.append(KeyColumn(column, is_descending))
+        is_unique = len(columns) == definition.key.length and not definition.is_versioned
+        return cls(definition.key.name, tuple(columns), is_unique) if columns else None
+
+    @property
+    def digest(self) -> str:
+        """Equal for two keys if a bound of one means the same for the other."""
+        columns = [(one.column, one.is_descending) for one in self.columns]
+        return digest([[one.name, one.type, one.collation, one.members, order] for one, order in columns])
+
+    @property
+    def selected(self) -> str:
+        return ", ".join(column.selected for column in self.columns)
+
+    @property
+    def order(self) -> str:
+        return ", ".join(quote_name(one.column.name) + (" DESC" if one.is_descending else "") for one in self.columns)
+
+    def condition(self, keys: KeyRange) -> str:
+        """Return the condition for a range. It spells (a, b) > (1, 2) out, for which no server would use the index."""
+        edges = [(">", ">", keys.after), ("<", "<=", keys.last)]
+        return " AND ".join(self._edge(sign, last, bound) for sign, last, bound in edges if bound) or "TRUE"
+
+    def _edge(self, operator: str, last_operator: str, bound: Bound) -> str:
+        *leading, (column, value) = zip(self.columns, bound, strict=True)
+        condition = column.condition(last_operator, value)
+        for column, value in reversed(leading):
+            condition = f"({column.condition(operator, value)} OR {column.condition('=', value)} AND {condition})"
+        return condition
+
+    def describe(self, keys: KeyRange) -> str:
+        """Word a range that is not the whole table, such as ``id > 5 and id <= 9``."""
+        if len({column.is_descending for column in self.columns}) > 1:  # no comparison of rows has this order
+            edges = [("after", keys.after), ("up to", keys.last)]
+            return " ".join([self._names, *(f"{word} {self._values(bound)}" for word, bound in edges if bound)])
+        edges = [(">", keys.after), ("<=", keys.last)]
+        ordered = self.columns[0].in_value_order
+        return " and ".join(f"{self._names} {ordered(sign)} {self._values(bound)}" for sign, bound in edges if bound)
+
+    def describe_row(self, key: Bound) -> str:
+        return f"{self._names} = {self._values(key)}"
+
+    @property
+    def _names(self) -> str:
+        return _row([one.column.name for one in self.columns])
+
+    def _values(self, bound: Bound) -> str:
+        return _row([column.readable(value) for column, value in zip(self.columns, bound, strict=True)])
+
+
+def _row(items: Sequence[str]) -> str:
+    return items[0] if len(items) == 1 else f"({', '.join(items)})"

@@ -1,0 +1,216 @@
+"""Lists a snapshot's tables, and reads their rows in chunks. Functions raise ServerError."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from kingbus_node.dbserver.dba.databases import list_databases
+from kingbus_node.dbserver.dialect import Dialect, quote, quote_name
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.fingerprints.checksum import sum_of_rows
+from kingbus_node.dbserver.fingerprints.definition import Column, Definition, parse_definition
+from kingbus_node.dbserver.fingerprints.keys import ChunkKey
+from kingbus_node.dbserver.fingerprints.model import (
+    WHOLE_TABLE,
+    Bound,
+    Chunk,
+    Fingerprint,
+    KeyRange,
+    ObjectName,
+    Part,
+    RowSum,
+    Scope,
+    digests,
+)
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
+from kingbus_node.dbserver.fingerprints.sql_text import canonical_word, printed_tokens
+from kingbus_node.dbserver.queries import Queries, Row
+
+CHUNK_ROWS: Final = 50_000
+"""The rows in each of a table's first 100 chunks. Each further 100 have that many more, so 10^9 rows make 2,000."""
+
+_WITHOUT_OWN_ROWS: Final = frozenset(
+    {"blackhole", "connect", "federated", "mrg_myisam", "oqgraph", "sphinx", "spider", "vp", "sequence"}
+)
+_WITH_SNAPSHOTS: Final = frozenset({"innodb", "rocksdb", "tokudb"})
+_INVALID_LITERAL: Final = (1267, 1292, 1300, 1366, 1525)
+"""The errors for a bound that a column has stored, but that the server does not take in a statement."""
+_HIDDEN_PERIOD: Final = (
+    Column("row_start", "timestamp", period_edge="start"),
+    Column("row_end", "timestamp", period_edge="end"),
+)
+
+_T = TypeVar("_T")
+
+
+def user_databases(server: Queries) -> list[str]:
+    return [name for name in list_databases(server) if name != "ndbinfo"]
+
+
+def tables_outside_snapshot(server: Queries) -> list[ObjectName]:
+    """Return the tables whose rows are compared, but are read as they are now: those of MyISAM, Aria or MEMORY."""
+    return [
+        ObjectName.of_table(database, str(name))
+        for database in user_databases(server)
+        for name, engine in server.query(
+            "SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES "
+            f"WHERE TABLE_SCHEMA = {quote(database)} AND TABLE_TYPE NOT IN ('VIEW', 'SEQUENCE')"
+        )
+        if engine and engine.lower() not in _WITH_SNAPSHOTS | _WITHOUT_OWN_ROWS
+    ]
+
+
+class Catalog:
+    """The tables of a snapshot that are in a scope. `origin` is the server whose data is expected."""
+
+    def __init__(self, snapshot: Snapshot, scope: Scope, origin: Dialect) -> None:
+        self._snapshot, self._with_history = snapshot, origin.can_load_history
+        self.types: Mapping[ObjectName, str] = {
+            name: str(kind)
+            for database in user_databases(snapshot)
+            for table, kind in snapshot.query(f"SHOW FULL TABLES FROM {quote_name(database)}")
+            if kind not in ("VIEW", "TEMPORARY") and scope(name := ObjectName.of_table(database, str(table)))
+        }
+        self._default_collations = {
+            canonical_word(str(charset)): canonical_word(str(collation))
+            for charset, _, collation, *_ in snapshot.query("SHOW CHARACTER SET")
+        }
+
+    def open(self, name: ObjectName) -> Table:
+        """Read the definition of one of the tables."""
+        with _naming(name):
+            if self.types[name] == "SEQUENCE":
+                # Like an AUTO_INCREMENT counter, its position is in no snapshot, and may be ahead in a right copy.
+                options = printed_tokens(
+                    self._snapshot.table(f"SHOW CREATE SEQUENCE {_sql(name)}")[0]["Create Table"] or ""
+                )
+                definition = Definition("sequence", (), None, False, digests({Part.OPTIONS: options}))
+            else:
+                statement = self._snapshot.table(f"SHOW CREATE TABLE {_sql(name)}")[0]["Create Table"]
+                definition = parse_definition(statement or "", self._default_collations)
+        return Table(self._snapshot, name, definition, with_history=self._with_history)
+
+
+@dataclass(frozen=True, slots=True)
+class StartedChunk:
+    range: KeyRange
+    sum: Future[RowSum]
+    least_rows: int = 0  # that the range has, if the server compares keys as its index orders them
+
+
+class Table:
+    """A table in a snapshot."""
+
+    def __init__(self, snapshot: Snapshot, name: ObjectName, definition: Definition, *, with_history: bool) -> None:
+        self._snapshot, self.name, self.definition = snapshot, name, definition
+        self.has_rows = definition.engine not in _WITHOUT_OWN_ROWS
+        self.key = ChunkKey.of(definition)
+        columns = [column for column in definition.columns if not column.period_edge]
+        period = [column for column in definition.columns if column.period_edge] or _HIDDEN_PERIOD
+        self._source = _sql(name)
+        # A history by transaction ids means something only on its own server, and no dump has it.
+        if definition.is_versioned and with_history and period[0].type == "timestamp":
+            self._source += " FOR SYSTEM_TIME ALL"
+            columns += period
+        self._sum = sum_of_rows(columns)
+
+    @property
+    def key_digest(self) -> str:
+        return self.key.digest if self.key else ""
+
+    def start(self, keys: KeyRange) -> Future[RowSum]:
+        """Start to sum up a range."""
+        sql = f"SELECT {self._sum} FROM {self._source if keys == WHOLE_TABLE else self._rows_in(keys)}"
+
+        def read(server: Queries) -> RowSum:
+            rows, checksum = server.query(sql)[0]
+            return RowSum(int(rows or 0), int(checksum or 0))
+
+        return self._snapshot.start(read)
+
+    def wait(self, started: Future[_T]) -> _T:
+        with _naming(self.name):
+            return self._snapshot.wait(started)
+
+    def key_at(self, keys: KeyRange, offset: int) -> Bound | None:
+        """Return the key of a range's row, or None if it has too few rows."""
+        assert self.key is not None
+        sql = f"SELECT {self.key.selected} FROM {self._rows_in(keys)} ORDER BY {self.key.order} LIMIT {offset}, 1"
+        rows: Sequence[Row] = self.wait(self._snapshot.start(lambda server: server.query(sql)))
+        return tuple(map(str, rows[0])) if rows else None
+
+    def start_chunks(self, within: KeyRange = WHOLE_TABLE, rows: int = 0) -> Iterator[StartedChunk]:
+        """Cut a range into chunks, by default of `CHUNK_ROWS`, and start to sum up each."""
+        after, number = within.after, 0
+        while self.key is not None:
+            size = rows or CHUNK_ROWS * (1 + number // 100)
+            try:
+                last = self.key_at(KeyRange(after, within.last), size - 1)
+            except QueryError as error:
+                if error.code not in _INVALID_LITERAL:
+                    raise
+                break  # `finish` meets the same error
+            if last is None or last in (within.last, after):
+                break
+            yield StartedChunk(KeyRange(after, last), self.start(KeyRange(after, last)), size)
+            after, number = last, number + 1
+        yield StartedChunk(KeyRange(after, within.last), self.start(KeyRange(after, within.last)))
+
+    def finish(self, started: Sequence[StartedChunk], within: KeyRange = WHOLE_TABLE) -> tuple[Chunk, ...]:
+        """Return the sums of `start_chunks`. If the chunks may have lost or repeated a row, read the range as one."""
+        try:
+            chunks = tuple(Chunk(one.range, self.wait(one.sum)) for one in started)
+            if all(self._is_plausible(one, chunk.sum) for one, chunk in zip(started, chunks, strict=True)):
+                return chunks
+        except QueryError as error:
+            if error.code not in _INVALID_LITERAL:
+                raise
+        return (Chunk(within, self.wait(self.start(within))),)
+
+    def fingerprint(self, chunks: tuple[Chunk, ...]) -> Fingerprint:
+        return Fingerprint(self.definition.digests, chunks, self.key_digest if len(chunks) > 1 else "")
+
+    def _is_plausible(self, chunk: StartedChunk, found: RowSum) -> bool:
+        if chunk.least_rows and self.key is not None and self.key.is_unique:
+            return found.rows == chunk.least_rows
+        return found.rows >= chunk.least_rows
+
+    def _rows_in(self, keys: KeyRange) -> str:
+        assert self.key is not None
+        return f"{self._source} FORCE INDEX ({quote_name(self.key.index)}) WHERE {self.key.condition(keys)}"
+
+
+def for_each_table(
+    snapshots: Sequence[Snapshot], names: Iterable[ObjectName], start: Callable[[ObjectName], Callable[[], None]]
+) -> None:
+    """Call `start` for each table, and its result a few tables later, so that every connection has work meanwhile."""
+    tables = sorted(names)
+    ahead = max(snapshot.connections for snapshot in snapshots)
+    unfinished: deque[Callable[[], None]] = deque()
+    for number, name in enumerate(tables):
+        for snapshot in snapshots:
+            snapshot.progress = (number - len(unfinished), len(tables))
+        unfinished.append(start(name))
+        if len(unfinished) > ahead:
+            unfinished.popleft()()
+    for finish in unfinished:
+        finish()
+    for snapshot in snapshots:
+        snapshot.progress = (len(tables), len(tables))
+
+
+def _sql(name: ObjectName) -> str:
+    return f"{quote_name(name.database)}.{quote_name(name.name)}"
+
+
+@contextlib.contextmanager
+def _naming(name: ObjectName) -> Iterator[None]:
+    try:
+        yield
+    except QueryError as error:
+        raise QueryError(error.code, f"cannot read {name.label}: {error.text}") from error
