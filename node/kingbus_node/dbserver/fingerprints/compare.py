@@ -37,7 +37,7 @@ _PIECES: Final = 16  # into which a range is cut in each round
 _ROUNDS: Final = 6
 
 
-class _Pair(NamedTuple):
+class Pair(NamedTuple):
     """A range's sums on both sides."""
 
     range: KeyRange
@@ -51,7 +51,7 @@ class _Pair(NamedTuple):
 
 def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope = everything) -> Comparison:
     objects = expected.within(scope).objects
-    findings = _Findings(expected.dialect, actual.dialect)
+    findings = Findings(expected.dialect, actual.dialect)
     others = {name: one for name, one in objects.items() if name.kind is not Kind.TABLE}
     findings.compare_objects(others, read_other_objects(actual, scope))
     catalog = Catalog(actual, scope, expected.dialect)
@@ -76,7 +76,7 @@ def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope =
 
 def compare_snapshots(expected: Snapshot, actual: Snapshot, scope: Scope = everything) -> Comparison:
     """Read both servers at the same time. Where few rows differ, name them."""
-    findings = _Findings(expected.dialect, actual.dialect)
+    findings = Findings(expected.dialect, actual.dialect)
     findings.compare_objects(read_other_objects(expected, scope), read_other_objects(actual, scope))
     originals, copies = Catalog(expected, scope, expected.dialect), Catalog(actual, scope, expected.dialect)
 
@@ -89,7 +89,7 @@ def compare_snapshots(expected: Snapshot, actual: Snapshot, scope: Scope = every
 
         def finish() -> None:
             pairs = read_pairs()
-            findings.compare_rows(name, pairs, lambda: _locate(original, copy, _unequal(pairs)))
+            findings.compare_rows(name, pairs, lambda: locate_rows(original, copy, _unequal(pairs)))
 
         return finish
 
@@ -97,7 +97,7 @@ def compare_snapshots(expected: Snapshot, actual: Snapshot, scope: Scope = every
     return findings.result()
 
 
-class _Findings:
+class Findings:
     """Collects a `Comparison`."""
 
     def __init__(self, expected: Dialect, actual: Dialect) -> None:
@@ -126,7 +126,7 @@ class _Findings:
         if parts := tuple(part for part in unequal if part in self._uncertain):
             self._not_compared.append(Difference(name, DifferenceKind.DEFINITION, parts))
 
-    def compare_rows(self, name: ObjectName, pairs: Sequence[_Pair], locate: Callable[[], Sequence[str]]) -> None:
+    def compare_rows(self, name: ObjectName, pairs: Sequence[Pair], locate: Callable[[], Sequence[str]]) -> None:
         expected = RowSum.total([pair.expected for pair in pairs])
         actual = RowSum.total([pair.actual for pair in pairs])
         self._rows += expected.rows
@@ -151,7 +151,7 @@ class _Findings:
 
 def _start_both(
     leader: Table, follower: Table, within: KeyRange = WHOLE_TABLE, rows: int = 0
-) -> Callable[[], list[_Pair]]:
+) -> Callable[[], list[Pair]]:
     """Start to sum up both tables in the chunks of `leader`. Return the function that waits for the pairs."""
     has_same_key = leader.key_digest == follower.key_digest
     followed = {} if has_same_key else {WHOLE_TABLE: follower.start(WHOLE_TABLE)}
@@ -161,7 +161,7 @@ def _start_both(
         if has_same_key:
             followed[chunk.range] = follower.start(chunk.range)
 
-    def finish() -> list[_Pair]:
+    def finish() -> list[Pair]:
         chunks = leader.finish(started, within)
         return _pairs(chunks if has_same_key else _as_one(chunks), follower, followed)
 
@@ -172,15 +172,15 @@ def _as_one(chunks: Sequence[Chunk]) -> tuple[Chunk, ...]:
     return (Chunk(WHOLE_TABLE, RowSum.total([chunk.sum for chunk in chunks])),)
 
 
-def _pairs(chunks: Sequence[Chunk], table: Table, started: Mapping[KeyRange, Future[RowSum]]) -> list[_Pair]:
-    return [_Pair(keys, expected, table.wait(started.get(keys) or table.start(keys))) for keys, expected in chunks]
+def _pairs(chunks: Sequence[Chunk], table: Table, started: Mapping[KeyRange, Future[RowSum]]) -> list[Pair]:
+    return [Pair(keys, expected, table.wait(started.get(keys) or table.start(keys))) for keys, expected in chunks]
 
 
-def _unequal(pairs: Sequence[_Pair]) -> list[_Pair]:
+def _unequal(pairs: Sequence[Pair]) -> list[Pair]:
     return [pair for pair in pairs if pair.expected != pair.actual]
 
 
-def _locate(original: Table, copy: Table, pairs: Sequence[_Pair]) -> list[str]:
+def locate_rows(original: Table, copy: Table, pairs: Sequence[Pair]) -> list[str]:
     """Narrow the ranges that differ, down to single rows if they are few, and word them."""
     key = copy.key
     if key is None or original.key_digest != copy.key_digest:
@@ -195,7 +195,7 @@ def _locate(original: Table, copy: Table, pairs: Sequence[_Pair]) -> list[str]:
     return [key.describe_row(row) for row in dict.fromkeys(rows) if row is not None]
 
 
-def _narrow(original: Table, copy: Table, pair: _Pair) -> list[_Pair]:
+def _narrow(original: Table, copy: Table, pair: Pair) -> list[Pair]:
     if pair.most_rows <= 1:
         return [pair]
     rows = -(-pair.most_rows // _PIECES)
@@ -203,11 +203,11 @@ def _narrow(original: Table, copy: Table, pair: _Pair) -> list[_Pair]:
         pieces = _start_both(original, copy, pair.range, rows)()
     else:
         swapped = _start_both(copy, original, pair.range, rows)()
-        pieces = [_Pair(keys, expected, actual) for keys, actual, expected in swapped]
+        pieces = [Pair(keys, expected, actual) for keys, actual, expected in swapped]
     return _unequal(pieces) or [pair]  # a table outside the snapshot may have changed again
 
 
-def _describe_ranges(table: Table, pairs: Sequence[_Pair]) -> list[str]:
+def _describe_ranges(table: Table, pairs: Sequence[Pair]) -> list[str]:
     merged: list[KeyRange] = []
     for pair in pairs:
         if merged and merged[-1].last == pair.range.after:

@@ -125,7 +125,7 @@ class Table:
 
     def start(self, keys: KeyRange) -> Future[RowSum]:
         """Start to sum up a range."""
-        sql = f"SELECT {self._sum} FROM {self._source if keys == WHOLE_TABLE else self._rows_in(keys)}"
+        sql = f"SELECT {self._sum} FROM {self._source if keys == WHOLE_TABLE else self.rows_in(keys)}"
 
         def read(server: Queries) -> RowSum:
             rows, checksum = server.query(sql)[0]
@@ -140,7 +140,7 @@ class Table:
     def key_at(self, keys: KeyRange, offset: int) -> Bound | None:
         """Return the key of a range's row, or None if it has too few rows."""
         assert self.key is not None
-        sql = f"SELECT {self.key.selected} FROM {self._rows_in(keys)} ORDER BY {self.key.order} LIMIT {offset}, 1"
+        sql = f"SELECT {self.key.selected} FROM {self.rows_in(keys)} ORDER BY {self.key.order} LIMIT {offset}, 1"
         rows: Sequence[Row] = self.wait(self._snapshot.start(lambda server: server.query(sql)))
         return tuple(map(str, rows[0])) if rows else None
 
@@ -180,7 +180,8 @@ class Table:
             return found.rows == chunk.least_rows
         return found.rows >= chunk.least_rows
 
-    def _rows_in(self, keys: KeyRange) -> str:
+    def rows_in(self, keys: KeyRange) -> str:
+        """Return the SQL after FROM for a range of a table that has a key."""
         assert self.key is not None
         return f"{self._source} FORCE INDEX ({quote_name(self.key.index)}) WHERE {self.key.condition(keys)}"
 
