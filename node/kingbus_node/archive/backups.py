@@ -2,12 +2,15 @@
 
 ::
 
-    backup-parts/ID.00000000 ...   the output, cut into parts
-    backups/ID                     the manifest, written last: a backup exists once it does
+    backup-parts/ID.00000000 ...                the output, cut into parts
+    backup-parts/ID.fingerprints.00000000 ...   the fingerprints of a dump, cut likewise
+    backups/ID                                  the manifest, written last: a backup exists once it does
+    backups/verification.ID                     the result of one ``backup verify``, under an id of its own
 
 The manifest gives the number of parts, and each part repeats its own name, to which encryption binds it too. So a part
 that is missing, out of order or from another backup is noticed. No name is a 20-digit number, and neither directory is
-named like an archive, so releases without backups ignore them.
+named like an archive, so releases without backups ignore them. Releases without fingerprints do not count those as
+parts, but delete them with their backup.
 """
 
 from __future__ import annotations
@@ -16,17 +19,18 @@ import json
 import re
 import secrets
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import MISSING, asdict, dataclass, fields
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
-from kingbus_node.archive.bucket import Bucket, BucketError, NoObjectError
+from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError, NoObjectError
 from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_layout, read_about, read_body
 from kingbus_node.archive.positions import Anchor
+from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.position import FilePosition
@@ -36,6 +40,8 @@ _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
 _MANIFESTS: Final = "backups"
 _PARTS: Final = "backup-parts"
+_FINGERPRINTS: Final = ".fingerprints"  # follows the id
+_VERIFICATION: Final = "verification."  # precedes the id
 _ID: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{6}", re.ASCII)
 _BY_POSITION: Final = "dump_by_position"
 """The stored kind of a dump with a `Backup.position`. Older releases, which would go by its GTIDs, refuse it."""
@@ -67,6 +73,21 @@ class Backup:
     stored_bytes: int
     position: str = ""  # FILE:POSITION of a dump whose GTIDs do not say what it has
     file_created: int = 0  # see `Anchor.created`
+    fingerprint_parts: int = 0
+    binlog_filters: str = ""  # of the server, if it was the source: "binlog_ignore_db=stats"
+    # For a backup with GTIDs that the archive lacked, and that may yet be given to other transactions:
+    ahead_from: int = 0  # the first log entry that was not archived; 0 for other backups
+    server_name: str = ""  # see `ServerIdentity.name`
+    server_clock: float = 0.0  # by which the server had `gtids_after`, in its own Unix seconds
+
+    @property
+    def has_fingerprints(self) -> bool:
+        return self.fingerprint_parts > 0
+
+    @property
+    def objects(self) -> int:
+        """The number of its parts of both kinds."""
+        return self.parts + self.fingerprint_parts
 
     @property
     def anchor(self) -> Anchor | None:
@@ -91,7 +112,7 @@ class Written(NamedTuple):
 
 
 class StoredParts(NamedTuple):
-    """The parts that the bucket lists under one id."""
+    """The parts of both kinds that the bucket lists under one id."""
 
     number: int
     modified: float  # when the newest was written, in Unix seconds
@@ -128,11 +149,10 @@ class BackupStore:
         except NoObjectError:
             raise missing from None
         try:
-            names = (item.name for item in fields(Backup) if item.name in about or item.default is MISSING)
-            known = {name: about[name] for name in names}
+            known = _known_fields(Backup, about)
             kind = BackupKind.DUMP if about["kind"] == _BY_POSITION else BackupKind(str(about["kind"]))
             known |= {"kind": kind, "flavor": Flavor(str(about["flavor"]))}
-            return Backup(**known)  # type: ignore[arg-type]
+            return Backup(**known)
         except (KeyError, ValueError) as error:
             raise ObjectError(f"{name} has invalid metadata: {error!r}") from error
 
@@ -140,14 +160,10 @@ class BackupStore:
         """Yield the tool's output in order, each part after it was checked. The backup is whole only if the iterator
         ends without an error.
         """
-        names = (_part_name(backup.id, number) for number in range(backup.parts))
         total = 0
-        try:
-            for _, data in _in_parallel(partial(self._download, name) for name in names):
-                total += len(data)
-                yield data
-        except NoObjectError as error:
-            raise ObjectError(f"backup {backup.id} is incomplete: {error}") from error
+        for data in self._read_parts(backup, "", backup.parts):
+            total += len(data)
+            yield data
         if total != backup.bytes:
             raise ObjectError(f"backup {backup.id} has {total} bytes, expected {backup.bytes}")
 
@@ -165,8 +181,8 @@ class BackupStore:
     def commit(self, backup: Backup) -> None:
         """Write the manifest, if the bucket has all the parts."""
         found = self.stored_parts(backup.id).get(backup.id, StoredParts(0, 0.0)).number
-        if found != backup.parts:
-            raise BucketError(f"{self._bucket.url} has {found} of the {backup.parts} parts that were uploaded")
+        if found != backup.objects:
+            raise BucketError(f"{self._bucket.url} has {found} of the {backup.objects} parts that were uploaded")
         kind = _BY_POSITION if backup.position else backup.kind
         self._upload(f"{_MANIFESTS}/{backup.id}", {**asdict(backup), "kind": kind}, b"")
 
@@ -174,7 +190,7 @@ class BackupStore:
         """List the parts by backup id, with those of unfinished backups."""
         found: dict[str, StoredParts] = {}
         for name, modified in self._bucket.names(_PARTS, prefix):
-            if is_backup_id(backup_id := name.rpartition(".")[0]):
+            if is_backup_id(backup_id := name.rpartition(".")[0].removesuffix(_FINGERPRINTS)):
                 known = found.get(backup_id, StoredParts(0, modified))
                 found[backup_id] = StoredParts(known.number + 1, max(known.modified, modified))
         return found
@@ -184,6 +200,37 @@ class BackupStore:
         self._bucket.remove(f"{_MANIFESTS}/{backup_id}")
         names = [f"{_PARTS}/{name}" for name, _ in self._bucket.names(_PARTS, f"{backup_id}.")]
         deque(_in_parallel(partial(self._bucket.remove, name) for name in names), maxlen=0)
+
+    def add_verification(self, record: VerificationRecord) -> None:
+        self._upload(f"{_MANIFESTS}/{_VERIFICATION}{record.id}", asdict(record), b"")
+
+    def verification_ids(self) -> list[str]:
+        """Return the ids of the records of ``backup verify``, oldest first."""
+        names = (name.removeprefix(_VERIFICATION) for name, _ in self._bucket.names(_MANIFESTS, _VERIFICATION))
+        return sorted(filter(is_backup_id, names))
+
+    def verification(self, record_id: str) -> VerificationRecord | None:
+        """Read a record of ``backup verify``. Return None if it is gone or unreadable, which must stop no restore."""
+        try:
+            known = _known_fields(VerificationRecord, self._download(f"{_MANIFESTS}/{_VERIFICATION}{record_id}")[0])
+            return VerificationRecord(**known | {"outcome": VerificationOutcome(known["outcome"])})
+        except (NoObjectError, ColdObjectError, ObjectError, KeyError, ValueError):
+            return None
+
+    def verifications(self) -> list[VerificationRecord]:
+        """Return the readable records of ``backup verify``, oldest first."""
+        return [*filter(None, _in_parallel(partial(self.verification, key) for key in self.verification_ids()))]
+
+    def delete_verification(self, record_id: str) -> None:
+        self._bucket.remove(f"{_MANIFESTS}/{_VERIFICATION}{record_id}")
+
+    def _read_parts(self, backup: Backup, suffix: str, count: int) -> Iterator[bytes]:
+        names = (_part_name(backup.id + suffix, number) for number in range(count))
+        try:
+            for _, data in _in_parallel(partial(self._download, name) for name in names):
+                yield data
+        except NoObjectError as error:
+            raise ObjectError(f"backup {backup.id} is incomplete: {error}") from error
 
     def _upload(self, name: str, about: dict[str, object], body: bytes) -> int:
         data = pack_sections({**about, "name": name}, body, self._keys, name)
@@ -205,8 +252,13 @@ class BackupStore:
         return about, body
 
 
-def _part_name(backup_id: str, number: int) -> str:
-    return f"{_PARTS}/{backup_id}.{number:08d}"
+def _part_name(stem: str, number: int) -> str:
+    return f"{_PARTS}/{stem}.{number:08d}"
+
+
+def _known_fields(kind: type[Backup | VerificationRecord], about: Mapping[str, object]) -> dict[str, Any]:
+    """Return the stored values of a dataclass, without those that a later release has added. Raises KeyError."""
+    return {item.name: about[item.name] for item in fields(kind) if item.name in about or item.default is MISSING}
 
 
 def _in_parallel(jobs: Iterable[Callable[[], _T]]) -> Iterator[_T]:

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
+from kingbus_node.archive.arrival import find_arrival
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
 from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError
 from kingbus_node.archive.positions import file_position, has_anchor, has_position
 from kingbus_node.archive.ranges import restorable_ranges
-from kingbus_node.archive.verify import Range
+from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
+from kingbus_node.archive.verify import Range, format_time
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
@@ -21,6 +23,8 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.store.state import LogState
 
 _NO_BINLOGS: Final = "the binlogs that follow it are missing, or in cold storage"
+_MAX_SKEW: Final = 60.0  # seconds by which the clocks of two machines may differ
+_MAX_STEP: Final = 1.0  # seconds by which one machine's clock may be set back
 
 
 class BackupState(StrEnum):
@@ -32,6 +36,7 @@ class BackupState(StrEnum):
     DIVERGED = "diverged"  # it has transactions that the log has not: errant ones, or those of another history
     OTHER_ARCHIVE = "other_archive"
     DAMAGED = "damaged"  # a part is missing, or the manifest cannot be read
+    UNLOADABLE = "unloadable"  # by its last verification. The spare server may be to blame, so it keeps its `range`
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +48,7 @@ class ListedBackup:
     state: BackupState
     problem: str = ""  # why it is not usable
     range: Range | None = None  # the binlogs that roll it forward, if it is usable for at least a part of them
+    verifications: Sequence[VerificationRecord] = ()  # that loaded it or compared with it, oldest first
 
     @property
     def restorable(self) -> tuple[float, float] | None:
@@ -60,7 +66,7 @@ def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None)
         return []
     parts, archives = store.stored_parts(), [part.name for part in catalog.parts]
     ranges = restorable_ranges(catalog) if ranges is None else ranges
-    found = []
+    found, records = [], store.verifications()
     for backup_id in ids:
         try:
             backup = store.get(backup_id)
@@ -71,25 +77,65 @@ def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None)
             continue
         listed = _with_proof(catalog, roll_forward(backup, ranges, archives))
         stored = parts[backup_id].number if backup_id in parts else 0
-        if stored < backup.parts and listed.state is not BackupState.OTHER_ARCHIVE:
-            problem = f"the bucket has only {stored} of its {backup.parts} parts"
+        if stored < backup.objects and listed.state is not BackupState.OTHER_ARCHIVE:
+            problem = f"the bucket has only {stored} of its {backup.objects} parts"
             listed = ListedBackup(backup_id, backup, BackupState.DAMAGED, problem)
-        found.append(listed)
+        found.append(_with_verifications(listed, records))
     return found
 
 
+def _with_verifications(listed: ListedBackup, records: Sequence[VerificationRecord]) -> ListedBackup:
+    listed = replace(listed, verifications=[item for item in records if listed.id in (item.backup, item.compared_with)])
+    last = next((item for item in reversed(records) if item.backup == listed.id), None)
+    if listed.state is BackupState.USABLE and last is not None and last.outcome is VerificationOutcome.UNLOADABLE:
+        return replace(listed, state=BackupState.UNLOADABLE, problem=last.problem)
+    return listed
+
+
 def _with_proof(catalog: ArchiveCatalog, listed: ListedBackup) -> ListedBackup:
-    """Return `listed`, unless it has a position that means something else in the archive."""
+    """Return `listed`, unless its position or its GTIDs mean something else in the archive."""
     backup, binlogs = listed.backup, listed.range
-    if backup is None or backup.anchor is None or binlogs is None:
+    if backup is None or binlogs is None:
         return listed
     try:
-        if has_anchor(catalog, backup.anchor, binlogs.since.state, binlogs.until.state):
-            return listed
+        problem = _other_position(catalog, backup, binlogs) or _other_transactions(catalog, backup, binlogs)
     except (ObjectError, ColdObjectError) as error:
         return ListedBackup(listed.id, backup, BackupState.NO_BINLOGS, str(error))
-    problem = f"the archive's {backup.position} is of another history: the source was reset or restored"
-    return ListedBackup(listed.id, backup, BackupState.DIVERGED, problem)
+    return ListedBackup(listed.id, backup, BackupState.DIVERGED, problem) if problem else listed
+
+
+def _other_position(catalog: ArchiveCatalog, backup: Backup, binlogs: Range) -> str:
+    if backup.anchor is None or has_anchor(catalog, backup.anchor, binlogs.since.state, binlogs.until.state):
+        return ""
+    return f"the archive's {backup.position} is of another history: the source was reset or restored"
+
+
+def _other_transactions(catalog: ArchiveCatalog, backup: Backup, binlogs: Range) -> str:
+    """Return the evidence, if there is any, that the GTIDs which the archive lacked went to other transactions.
+
+    A server that has lost or undone its last transactions numbers new ones like them. A backup cannot have a
+    transaction that was committed after it was taken.
+    """
+    since, gtids = binlogs.since.state, backup.at_most
+    if not backup.ahead_from or all(part.name != backup.archive for part in catalog.parts):
+        return ""  # the entries of another archive have other numbers
+    first = backup.ahead_from
+    if first <= since.index:  # the binlogs from the time of the backup have expired, or precede a break
+        if _includes(since, gtids):
+            return ""
+        first = since.index + 1
+    _, last, committed = find_arrival(catalog, gtids, first, binlogs.until.state.index)
+    if last is None:
+        return ""
+    if not gtids.covers(last):
+        return f"it has {gtids}, which the archive went on without"
+    if last.writers() == {backup.server_name}:
+        latest = backup.server_clock + _MAX_STEP
+    else:
+        latest = max(backup.server_clock, backup.finished) + _MAX_SKEW
+    if committed <= latest:
+        return ""
+    return f"it has an errant {last}: the archive's was committed later, at {format_time(round(1000 * committed))}"
 
 
 def covers(listed: ListedBackup, target: LogState) -> bool:

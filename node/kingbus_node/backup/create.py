@@ -13,24 +13,36 @@ from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupS
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.ranges import end_state
-from kingbus_node.backup.history import check_binlog
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.filtered_replicas import find_filtered
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
+from kingbus_node.dbserver.errors import Refused
+from kingbus_node.dbserver.facts.access import AccessMode, read_access
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_source import check_copyable, read_data_position
+from kingbus_node.provision.history import History, check_archive_history, describe_unproven
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.provision.tool_output import ToolOutput
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+
+
+class _Moment(NamedTuple):
+    """GTIDs of a server, and a time by which it had them, in its own Unix seconds."""
+
+    gtids: ExecutedSet
+    clock: float
 
 
 class _Running(NamedTuple):
@@ -38,7 +50,7 @@ class _Running(NamedTuple):
 
     chunks: Iterator[bytes]
     before: ExecutedSet
-    after: Callable[[], ExecutedSet]
+    after: Callable[[], _Moment]
     anchor: Anchor | None = None  # if those do not say what it has
 
 
@@ -69,11 +81,19 @@ def create_backup(
         check_copyable(connection, address, by_position=by_position)
         identity = read_identity(connection)
         gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
+        is_writable = read_access(connection).mode is AccessMode.READ_WRITE
+        filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
     if by_position:
         refuse_unless_source(address, identity, end)
-        check_binlog(catalog, end, login, address)
     else:
-        check_history(address, identity, gtids, end, is_replica=is_replica)
+        check_gtids(address, identity, gtids, end, is_replica=is_replica, is_writable=is_writable)
+    if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
+        warn(describe_unproven(address))
+    if filters:
+        warn(
+            f"{address} has the binlog filter {filters}. A restore leaves what that keeps out of the binlog as it is "
+            "in the backup. Remove the filter, and take a new backup."
+        )
     running = _dump(catalog, end, login, address) if command is None else _command(command, login, address)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
     try:
@@ -83,6 +103,7 @@ def create_backup(
             after = tool.after()
         if not parts.bytes:
             raise OperationError("the command wrote nothing: it must write the backup to its standard output")
+        is_ahead = not by_position and bool(compare(after.gtids, end).errant())
         backup = Backup(
             id=backup_id,
             kind=BackupKind.DUMP if command is None else BackupKind.COMMAND,
@@ -90,13 +111,17 @@ def create_backup(
             server=str(address),
             server_version=dialect.version_text,
             gtids_before=tool.before.to_json(),
-            gtids_after=after.to_json(),
+            gtids_after=after.gtids.to_json(),
             started=started,
             finished=time.time(),
             archive=catalog.parts[-1].name,
             history=end.metadata.reset_file,
             position="" if tool.anchor is None else str(tool.anchor.position),
             file_created=0 if tool.anchor is None else tool.anchor.created,
+            binlog_filters=filters,
+            ahead_from=end.index + 1 if is_ahead else 0,
+            server_name=identity.name,
+            server_clock=after.clock,
             **parts._asdict(),
         )
         store.commit(backup)
@@ -107,11 +132,17 @@ def create_backup(
     return backup
 
 
-def check_history(
-    address: Address, identity: ServerIdentity, server: ServerGtids, end: LogState, *, is_replica: bool
+def check_gtids(
+    address: Address,
+    identity: ServerIdentity,
+    server: ServerGtids,
+    end: LogState,
+    *,
+    is_replica: bool,
+    is_writable: bool,
 ) -> None:
     """Raise OperationError if the archive, which ends at `end`, will never reach a server's GTIDs, or knows it as a
-    filtered replica. A server that is only ahead passes: it may have been promoted a moment ago.
+    filtered replica. A writable server that is only ahead passes: it may have been promoted a moment ago.
     """
     gtids = server.data_position(is_replica=is_replica)
     if gtids.flavor is not end.flavor:
@@ -121,7 +152,7 @@ def check_history(
     source = ServerIdentity(end.metadata.source.server_id, end.metadata.source.server_uuid)
     # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
     errant = compare(server.executed, end).errant().written_by(identity.name)
-    if errant and is_replica and identity.name != source.name:
+    if errant and identity.name != source.name and (is_replica or not is_writable):
         raise OperationError(
             f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
             "may differ from the source. Use another server, or see docs/archive.md#dumps"
@@ -142,29 +173,45 @@ def check_history(
         )
 
 
+def _binlog_filters(server: Queries) -> str:
+    """Return the server's binlog filters as text; '' if it has none, or the account may not see them."""
+    try:
+        status = read_binlog_status(server)
+    except Refused:  # on MariaDB, BINLOG MONITOR is only advised
+        return ""
+    return "" if status is None else ", ".join(f"{name}={value}" for name, value in status.filters.items())
+
+
+def _read_clock(server: Queries) -> float:
+    # NOW() would be ambiguous in the hour that a change from summer time repeats.
+    return int(server.required_value("SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))")) / 1e6
+
+
 @contextlib.contextmanager
 def _dump(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address) -> Iterator[_Running]:
     with Dump(login, address, by_position=end.metadata.by_position) as dump:
+        with contextlib.closing(login.connect(address)) as connection:
+            moment = _Moment(dump.gtids, _read_clock(connection))
         anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)
         if anchor is not None:
-            check_binlog(catalog, end, login, address)  # again: the server may have been reset since
-        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: dump.gtids, anchor)
+            check_archive_history(catalog, end, login, address)  # again: the server may have been reset since
+        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: moment, anchor)
 
 
 @contextlib.contextmanager
 def _command(command: str, login: Login, address: Address) -> Iterator[_Running]:
-    def gtids() -> ExecutedSet:
+    def now() -> _Moment:
         with contextlib.closing(login.connect(address)) as connection:
-            return read_data_position(connection)
+            return _Moment(read_data_position(connection), _read_clock(connection))
 
     if (bash := shutil.which("bash")) is None:
         raise OperationError("--command needs bash in PATH, to notice a failure in any stage of a pipeline")
-    before = gtids()
+    before = now().gtids
     process = subprocess.Popen(
         [bash, "-e", "-o", "pipefail", "-c", command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, process_group=0
     )
     with ToolOutput("the command", process, group=True) as output:
-        yield _Running(output.chunks(PART_BYTES), before, gtids)
+        yield _Running(output.chunks(PART_BYTES), before, now)
 
 
 def _counted(chunks: Iterator[bytes], progress: Callable[[int], None]) -> Iterator[bytes]:

@@ -17,17 +17,18 @@ notices the loss before it writes its manifest.
 def surplus_backups(listed: Sequence[ListedBackup], keep: int) -> list[ListedBackup]:
     """Return the backups to delete, from a list that is oldest first.
 
-    The newest `keep` stay, not counting those that can never be rolled forward. So does the newest usable one of each
-    kind, because only a dump can be loaded by ``kingbus restore``. If none is usable, nothing is deleted. Backups of
-    other archives, and those whose manifest cannot be read, are not ours to judge: the key may just be missing here.
+    The newest `keep` usable ones stay, or if there are fewer, the newest without binlogs as well. Others do not count:
+    one that is ahead may be of another server, and never become usable. The newest usable one of each kind stays too,
+    because only a dump can be loaded by ``kingbus restore``. If none is usable, nothing is deleted. Backups of other
+    archives, and those whose manifest cannot be read, are not ours to judge: the key may just be missing here.
     """
     own = [item for item in listed if item.backup is not None and item.state is not BackupState.OTHER_ARCHIVE]
     usable = [item for item in own if item.state is BackupState.USABLE]
     if not usable:
         return []
-    good = [item for item in own if item.state not in (BackupState.DAMAGED, BackupState.DIVERGED)]
+    without_binlogs = [item for item in own if item.state is BackupState.NO_BINLOGS]
+    oldest_kept = min(item.id for item in [*without_binlogs, *usable][-keep:])
     newest: dict[BackupKind, str] = {item.backup.kind: item.id for item in usable if item.backup is not None}
-    oldest_kept = good[-keep:][0].id
     return [item for item in own if item.id < oldest_kept and item.id not in newest.values()]
 
 

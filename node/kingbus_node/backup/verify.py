@@ -34,6 +34,8 @@ def verify_backups(catalog: ArchiveCatalog, check: Verification) -> Iterator[str
         if damage:
             check.problems += 1
             yield f"Problem: backup {item.id} is damaged: {damage}"
+        elif item.state is BackupState.UNLOADABLE:
+            yield f"Backup {item.id} is intact, but failed its last verification: {item.problem}"
         elif item.restorable is None:
             yield f"Backup {item.id} cannot be rolled forward: {item.problem}"
         else:

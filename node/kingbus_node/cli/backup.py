@@ -211,11 +211,13 @@ def fetch(backup_id: str, file: Path | None, path: Path) -> None:
 def prune(keep: int, dry_run: bool, path: Path, archive: str | None) -> None:
     """Delete all but the newest backups, and never the last usable one.
 
-    It also deletes what killed runs of `create` left more than a day ago. It deletes no binlogs.
+    Only usable backups count towards --keep. It also deletes what killed runs of `create` left more than a day ago.
+    It deletes no binlogs.
     """
     with _reporting_errors():
         from kingbus_node.archive.backups import BackupStore
         from kingbus_node.archive.usable_backups import BackupState, list_backups
+        from kingbus_node.archive.verification_records import outdated_records
         from kingbus_node.backup.prune import abandoned_backups, surplus_backups
 
         catalog = _open_archive(path, archive)
@@ -227,6 +229,9 @@ def prune(keep: int, dry_run: bool, path: Path, archive: str | None) -> None:
                 if not dry_run:
                     store.delete(backup_id)
                 click.echo(f"{'Would delete' if dry_run else 'Deleted'} {what} {backup_id}")
+        if not dry_run:
+            for record in outdated_records(store.verifications(), store.ids()):
+                store.delete_verification(record.id)
     usable = sum(item.state is BackupState.USABLE and item.id not in surplus for item in listed)
     advice = "" if usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
     click.echo(f"Backups kept: {len(listed) - len(surplus)}, usable: {usable}.{advice}")

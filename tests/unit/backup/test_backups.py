@@ -17,12 +17,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from unit.restore.histories import SOURCE_UUID, archived, gtids_up_to
 
+from kingbus_node.archive.arrival import find_arrival
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.ranges import end_state, restorable_ranges
 from kingbus_node.archive.usable_backups import covers, list_backups
+from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
@@ -60,6 +62,16 @@ class Archive:
         known |= {"flavor": self.flavor} | self.store.write_parts(backup_id, PARTS)._asdict() | fields
         self.store.commit(Backup(backup_id, server="db:3306", server_version="1", started=at, finished=at, **known))
         return backup_id
+
+    def record(self, backup: str, outcome: VerificationOutcome, compared_with: str = "") -> str:
+        """Store the result of a verification. Return its id."""
+        at = next(self._clock)
+        problem = "table d.t differs" if outcome.is_failure else ""
+        record = VerificationRecord(
+            new_backup_id(at), backup, compared_with or backup, outcome, at, "spare", "a", problem
+        )
+        self.store.add_verification(record)
+        return record.id
 
     def part(self, backup_id: str, number: int) -> Path:
         return self.bucket / "backup-parts" / f"{backup_id}.{number:08d}"
@@ -131,7 +143,7 @@ def test_manifest_keeps_its_stored_keys(make) -> None:
     archive = make()
     assert " ".join(asdict(archive.store.get(archive.add(1)))) == (
         "id kind flavor server server_version gtids_before gtids_after started finished archive history parts bytes "
-        "stored_bytes position file_created"
+        "stored_bytes position file_created fingerprint_parts binlog_filters ahead_from server_name server_clock"
     )
 
 
@@ -195,6 +207,34 @@ def test_backups_that_cannot_be_rolled_forward(make, flavor: Flavor) -> None:
     ]
 
 
+@pytest.mark.parametrize("flavor", Flavor)
+def test_arrival_is_the_end_of_the_last_transaction(make, flavor: Flavor) -> None:
+    archive = make(flavor, ["three", "store", "long", "one", "store", "quiet", "store", "three", "store", "one"])
+    catalog, source = archive.catalog, archive.source
+    for number in range(1, 9):
+        gtids = executed_from_json(flavor, gtids_up_to(source, number))
+        found = find_arrival(catalog, gtids, 2, catalog.newest().last)
+        gtid, committed = source.commits[number - 1]
+        assert (found.position, str(found.transaction)) == (source.starts[number], gtid)
+        assert found.committed == committed / 1e6
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_backup_whose_gtid_went_to_a_later_transaction_has_diverged(make, flavor: Flavor) -> None:
+    archive = make(flavor)
+    writer, committed = str(SOURCE_UUID) if flavor is Flavor.MYSQL else "1", archive.source.commits[4][1] / 1e6
+    for server, clock in (
+        (writer, committed),
+        (writer, committed - 5),
+        ("a replica", committed - 5),  # its clock may be slow
+        ("a replica", committed - 100),
+    ):
+        archive.add(5, ahead_from=4, server_name=server, server_clock=clock)
+    assert archive.states() == ["usable", "diverged", "usable", "diverged"]
+    listed, end = list_backups(archive.catalog), end_state(archive.catalog)
+    assert [covers(item, end) for item in listed] == [True, False, True, False]
+
+
 def test_backup_of_the_other_flavor_belongs_to_another_archive(make) -> None:
     archive = make(Flavor.MARIADB)
     archive.add(f"{SOURCE_UUID}:1-3", flavor=Flavor.MYSQL, archive="b")
@@ -240,14 +280,56 @@ def test_prune_keeps_the_newest_and_the_last_usable(make) -> None:
     archive = make()
     foreign = archive.add("", archive="b")
     _, dump, _ = archive.add(1), archive.add(2), archive.add(3, kind=BackupKind.COMMAND)
-    command, _, ahead, damaged = archive.add(4, kind=BackupKind.COMMAND), *map(archive.add, (7, 8, 5))
+    command, ahead, damaged = archive.add(4, kind=BackupKind.COMMAND), *map(archive.add, (7, 5))
     archive.part(damaged, 0).unlink()
     before = sorted(archive.bucket.rglob("*"))
-    assert archive.run("backup", "prune", "--keep", 1, "--dry-run").stdout.count("Would delete") == 3
+    assert archive.run("backup", "prune", "--keep", 1, "--dry-run").stdout.count("Would delete") == 2
     assert archive.run("backup", "prune", "--keep", 0).exit_code == 2
     assert sorted(archive.bucket.rglob("*")) == before
     assert archive.run("backup", "prune", "--keep", 1).exit_code == 0
     assert archive.store.ids() == sorted(archive.store.stored_parts()) == [foreign, dump, command, ahead, damaged]
+
+
+def test_prune_counts_only_backups_that_can_be_restored(make) -> None:
+    archive = make(Flavor.MARIADB)
+    archive.objects()[0].unlink()
+    archive.add(1)
+    kept = [archive.add(3), archive.add(4), *(archive.add(gtids) for gtids in ("0-7-52", "0-1-60", 1, 5))]
+    archive.record(kept[-1], VerificationOutcome.UNLOADABLE)
+    assert archive.states()[3:] == ["ahead", "ahead", "no_binlogs", "unloadable"]
+    for keep, count_left in ((4, 7), (2, 6)):
+        assert archive.run("backup", "prune", "--keep", keep).exit_code == 0
+        assert len(archive.store.ids()) == count_left
+    assert archive.store.ids() == kept
+
+
+def test_backup_is_unloadable_until_a_verification_loads_it(make) -> None:
+    archive = make()
+    first, second = archive.add(1), archive.add(2)
+    for outcome, state in (
+        (VerificationOutcome.UNLOADABLE, "unloadable"),
+        (VerificationOutcome.FAILED, "usable"),
+        (VerificationOutcome.UNLOADABLE, "unloadable"),
+        (VerificationOutcome.VERIFIED, "usable"),
+    ):
+        record = archive.record(first, outcome, second)
+        assert archive.states() == [state, "usable"]
+    flip_byte(archive.bucket / "backups" / f"verification.{record}")
+    assert archive.states() == ["unloadable", "usable"]
+
+
+def test_prune_keeps_the_verifications_that_status_and_list_show(make) -> None:
+    archive = make()
+    first, second, third = map(archive.add, (1, 2, 3))
+    archive.record(first, VerificationOutcome.VERIFIED)
+    kept = [
+        archive.record(first, VerificationOutcome.VERIFIED),
+        archive.record(second, VerificationOutcome.FAILED, third),
+    ]
+    archive.record(first, VerificationOutcome.FAILED)
+    kept.append(archive.record(second, VerificationOutcome.FAILED))
+    assert archive.run("backup", "prune", "--keep", 1).exit_code == 0
+    assert (archive.store.ids(), archive.store.verification_ids()) == ([third], kept)
 
 
 def test_prune_deletes_nothing_while_no_backup_is_usable(make) -> None:
