@@ -34,6 +34,7 @@ from kingbus_node.archive.verification_records import VerificationOutcome, Verif
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.fingerprints import Fingerprints, decode_fingerprints, encode_fingerprints
 
 PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
@@ -177,6 +178,20 @@ class BackupStore:
         for size, stored in _in_parallel(partial(upload, *item) for item in enumerate(chunks)):
             written = Written(written.parts + 1, written.bytes + size, written.stored_bytes + stored)
         return written
+
+    def read_fingerprints(self, backup: Backup) -> Fingerprints | None:
+        """Return the fingerprints of a dump's snapshot; None if it has none, or has them in a later format."""
+        if not backup.has_fingerprints:
+            return None
+        try:
+            return decode_fingerprints(b"".join(self._read_parts(backup, _FINGERPRINTS, backup.fingerprint_parts)))
+        except ValueError as error:
+            raise ObjectError(f"backup {backup.id} has invalid fingerprints: {error}") from error
+
+    def write_fingerprints(self, backup_id: str, fingerprints: Fingerprints) -> Written:
+        data = encode_fingerprints(fingerprints)
+        chunks = (data[at : at + PART_BYTES] for at in range(0, len(data), PART_BYTES))
+        return self.write_parts(backup_id + _FINGERPRINTS, chunks)
 
     def commit(self, backup: Backup) -> None:
         """Write the manifest, if the bucket has all the parts."""
