@@ -19,6 +19,7 @@ from kingbus_node.dbserver.events import list_events
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import make_read_only
 from kingbus_node.provision.load import LOAD_LOCK, end_earlier_load
+from kingbus_node.provision.own_extensions import option_unknown_after_clone
 from kingbus_node.provision.plugins import install_plugin, loaded_plugins
 
 _PLUGIN: Final = ("clone", "mysql_clone.so")
@@ -62,6 +63,8 @@ def _obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
     is_held = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
     if is_held and _PLUGIN[0] not in loaded_plugins(donor) and list_events(donor, "STATUS = 'ENABLED'"):
         yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
+    if option := option_unknown_after_clone(recipient, donor):
+        yield f"{recipient.address} would not restart, because its options set {option}, which {donor.address} lacks"
     if table := donor.value(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME) FROM information_schema.TABLES WHERE ENGINE NOT IN ('InnoDB', "
         f"'BLACKHOLE') AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) LIMIT 1"

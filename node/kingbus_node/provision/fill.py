@@ -1,32 +1,41 @@
-"""Fills a server with a dump, under temporary settings. Each step is first recorded in the server's journal, so that
-the command can be killed at any point and run again.
+"""Fills a server with a dump, under temporary settings, and proves the result. Each step is first recorded in the
+server's journal, so that the command can be killed at any point and run again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.databases import drop_databases
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import ClientProgram
 from kingbus_node.dbserver.dba.position import reset_gtids
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings, set_statements
+from kingbus_node.dbserver.fingerprints import Fingerprints
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.provision import journal
 from kingbus_node.provision.accounts import account_warnings
+from kingbus_node.provision.histograms import Histograms
 from kingbus_node.provision.journal import CommandRecord
 from kingbus_node.provision.load import SET_BY_DUMPS, load_dump
 from kingbus_node.provision.marking import remove_marks
+from kingbus_node.provision.own_accounts import FORGET_KEPT, put_back_accounts
+from kingbus_node.provision.own_extensions import register_again
+from kingbus_node.provision.own_parts import OwnParts
+from kingbus_node.provision.proof import compare_load, leave_unproven
+from kingbus_node.provision.report import FillReport, Proof
 
 _LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
 
 
 class Phase(StrEnum):
-    LOADING = auto()  # the data is incomplete, whatever the GTIDs say
+    LOADING = auto()  # the data is incomplete or unproven, whatever the GTIDs say
     LOADED = auto()  # the GTIDs describe the data, and there is no channel
     REPLAYING = auto()
 
@@ -56,6 +65,8 @@ class SqlDump:
     taken: float | None  # Unix seconds
     chunks: Callable[[], Iterator[bytes]]
     version: tuple[int, ...]  # of the server whose system tables it has; () if none
+    fingerprints: Callable[[], Fingerprints | None] = lambda: None
+    """Returns those of the dump's snapshot, if it has any. A streamed dump has them only once it has ended."""
 
 
 def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) -> None:
@@ -93,24 +104,77 @@ def replace_data(
     dump: SqlDump,
     gtids: Callable[[], ExecutedSet | str],
     record: FillJournal,
-) -> None:
-    """Empty a server that does not replicate, load the dump, and then give the server the `gtids`."""
+    *,
+    accept_differences: bool = False,
+    position: Callable[[], FilePosition | None] = lambda: None,
+    users: Collection[str] = (),
+) -> FillReport:
+    """Empty a server that does not replicate, load the dump, compare the two, and then give the server the `gtids`. A
+    load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted.
+
+    `position` returns the dump's, if GTIDs will not do. `users`: those that the command may log in as, besides the
+    session's. Raises OperationError, such as CopyDiffersError, and ServerError.
+    """
+    report, unreadable = FillReport.read(session), ""
+    try:
+        expected = dump.fingerprints()
+    except OperationError as error:
+        if not accept_differences or error.reason is not Reason.BACKUP:
+            raise
+        expected, unreadable = None, f"the fingerprints of {dump.name} cannot be read"
+    earlier = report.proof if report.origin == dump.name and report.gtids is not None else None
+    if earlier is Proof.DIFFERS and accept_differences:
+        session.observer.note(f"{session.address} has the copy of an earlier run, whose differences are accepted.")
+        report.proof = Proof.ACCEPTED
+    elif earlier is Proof.LOADED and expected is not None:
+        session.observer.note(f"{session.address} has the whole copy of an earlier run, so it is not loaded again.")
+    else:
+        report = _load(session, client, dump, OwnParts.remember(session, record.command, users))
+        report.gtids, report.position = str(gtids()), str(position() or "")
+        session.run(report.statement())
+        if expected is None and not unreadable:
+            expected = dump.fingerprints()
+    if report.proof is Proof.LOADED:
+        report.proof = Proof.NOT_COMPARED
+        if unreadable:
+            leave_unproven(session, report, unreadable)
+        elif expected is not None:
+            session.observer.step(f"Compare {session.address} with {dump.name}")
+            session.after_changes(
+                lambda: compare_load(session, report, expected, accept_differences=accept_differences)
+            )
+    reset_gtids(session, report.gtids)  # only now: until here, the server must not look like a whole copy
+    record.phase = Phase.LOADED
+    session.run(report.statement(), record.statement())
+    for warning in account_warnings(session, dump.version):
+        session.observer.note(warning)
+    return report
+
+
+def _load(session: DbaSession, client: ClientProgram, dump: SqlDump, own: OwnParts) -> FillReport:
+    """Replace the server's data and accounts with the dump's, except for its `own` parts."""
+    report, histograms = FillReport(Proof.LOADED, dump.name), Histograms()
 
     def tick(sent: int) -> None:
         session.observer.progress("Loading", sent, dump.size)
         session.keep_alive()
 
+    def load() -> None:
+        load_dump(session, client, histograms.collect(dump.chunks()), dump.taken, tick)
+        report.kept_extensions = register_again(session, own.extensions)
+        report.kept_accounts = list(map(str, put_back_accounts(session, own.accounts)))
+        histograms.build(session)
+
+    def show() -> None:
+        session.observer.note(f"Here the dump is piped into {client.path}, after SET sql_log_bin = 0.")
+        if names := [*map(str, own.accounts), *own.extensions.names]:
+            session.observer.note(f"Then the server gets back its own {', '.join(names)}.")
+
+    session.run(FillReport().statement(), FORGET_KEPT)
     reset_gtids(session)
     drop_databases(session)
     remove_marks(session, *Mark)  # before the load, because a dump of a marked server brings that mark
-    session.perform(
-        lambda: load_dump(session, client, dump.chunks(), dump.taken, tick),
-        lambda: session.observer.note(f"Here the dump is piped into {client.path}, after SET sql_log_bin = 0."),
-    )
+    session.perform(load, show)
     # A dump that was taken with --master-data sets up the default channel.
     session.run(session.dialect.delete_channel())
-    reset_gtids(session, gtids())  # only now: until here, the server must not look like a whole copy
-    record.phase = Phase.LOADED
-    session.run(record.statement())
-    for warning in account_warnings(session, dump.version):
-        session.observer.note(warning)
+    return report

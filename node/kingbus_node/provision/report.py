@@ -11,6 +11,7 @@ from typing import Final, Self
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.provision import journal
 from kingbus_node.provision.journal import Attachment
 
@@ -20,7 +21,7 @@ _SHOWN: Final = 10
 
 
 class Proof(StrEnum):
-    """The states of a copy's comparison. The values are stored, and the last three are those of the JSON output."""
+    """The states of a copy's comparison. The values are stored, and the last four are those of the JSON output."""
 
     LOADED = auto()  # a whole dump was loaded, and nothing has changed it since
     CLONED = auto()  # it can be compared once it has caught up
@@ -36,7 +37,7 @@ class FillReport:
 
     proof: Proof = Proof.NOT_COMPARED
     origin: str = ""  # the `SqlDump.name`, or the donor of a clone
-    gtids: str = ""  # those of a dump
+    gtids: str | None = None  # those of a dump; None for a clone
     position: str = ""  # its FILE:POSITION, if GTIDs will not do
     tables: int = 0  # the number that were compared
     objects: int = 0  # the same for databases, views, stored programs and accounts
@@ -57,6 +58,10 @@ class FillReport:
         """Return the statement that saves this report."""
         return journal.attach(Attachment.REPORT, self)
 
+    def save(self, session: DbaSession) -> None:
+        """Save this report, even on a read-only server. Raises ServerError."""
+        run_while_read_only(session, self.statement())
+
     def lines(self) -> Iterator[str]:
         """Yield the sentences that tell the user of a finished command what was kept and compared."""
         if self.kept_accounts:
@@ -74,7 +79,7 @@ class FillReport:
         yield from self.remarks
 
     def to_json(self) -> dict[str, object]:
-        proof = self.proof if self.proof in (Proof.EQUAL, Proof.ACCEPTED) else Proof.NOT_COMPARED
+        proof = Proof.NOT_COMPARED if self.proof in (Proof.LOADED, Proof.CLONED) else self.proof
         return {
             "compared": proof.value,
             "compared_tables": self.tables,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import socket
+from itertools import filterfalse
 from types import SimpleNamespace
 from unittest import mock
 
@@ -26,6 +27,8 @@ MYSQL = [pytest.param(name, marks=[pytest.mark.long] * (name != "mysql-8.4")) fo
 ALL = [*MYSQL, "mariadb-10.11", pytest.param("mariadb-11.8", marks=pytest.mark.long)]
 EVENT_SQL = re.compile("ALTER DEFINER|SET SESSION character_set_client|SET NAMES")
 """The statements for each event of the copy, which a dry run cannot know."""
+FINDINGS_SQL = re.compile(r"REPLACE INTO kingbus_restore.journal VALUES \([23],")
+"""The statements that save a comparison's result and the server's own parts, which it cannot know either."""
 
 
 @pytest.fixture(scope="module")
@@ -145,7 +148,8 @@ def test_refusals_and_a_dry_run_change_nothing_and_the_real_run_has_that_sql(sho
         shop.add(server, *shop.dumping())
     executed = [f"{sql};" for call in run.call_args_list for sql in call.args[1:] if not EVENT_SQL.match(sql)]
     printed = printed.replace("<password>", REPLICATION_PASSWORD).replace("<GTIDs of the dump>", executed_gtids(source))
-    assert [line for line in printed.splitlines() if not line.startswith("--")][1:] == executed
+    shown = [line for line in printed.splitlines() if not line.startswith("--")][1:]
+    assert list(filterfalse(FINDINGS_SQL.match, shown)) == list(filterfalse(FINDINGS_SQL.match, executed))
 
 
 @pytest.mark.parametrize("release", [pytest.param("mysql-8.4", marks=pytest.mark.long), "mariadb-10.11"])
