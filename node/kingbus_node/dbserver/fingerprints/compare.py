@@ -66,7 +66,7 @@ def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope =
 
         def finish() -> None:
             pairs = _pairs(chunks, table, started)
-            findings.compare_rows(name, pairs, lambda: _describe_ranges(table, _unequal(pairs)))
+            findings.compare_rows(name, pairs, lambda: describe_ranges(table, _unequal(pairs)))
 
         return finish
 
@@ -190,7 +190,7 @@ def locate_rows(original: Table, copy: Table, pairs: Sequence[Pair]) -> list[str
             break
         pairs = [piece for pair in pairs for piece in _narrow(original, copy, pair)]
     if len(pairs) > _MOST_TO_NARROW or any(pair.most_rows > 1 for pair in pairs):
-        return _describe_ranges(copy, pairs)
+        return describe_ranges(copy, pairs)
     rows = (table.key_at(pair.range, 0) for pair in pairs for table in (original, copy))
     return [key.describe_row(row) for row in dict.fromkeys(rows) if row is not None]
 
@@ -207,7 +207,7 @@ def _narrow(original: Table, copy: Table, pair: Pair) -> list[Pair]:
     return _unequal(pieces) or [pair]  # a table outside the snapshot may have changed again
 
 
-def _describe_ranges(table: Table, pairs: Sequence[Pair]) -> list[str]:
+def describe_ranges(table: Table, pairs: Sequence[Pair]) -> list[str]:
     merged: list[KeyRange] = []
     for pair in pairs:
         if merged and merged[-1].last == pair.range.after:

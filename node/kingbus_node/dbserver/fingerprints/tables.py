@@ -109,6 +109,7 @@ class Table:
     def __init__(self, snapshot: Snapshot, name: ObjectName, definition: Definition, *, with_history: bool) -> None:
         self._snapshot, self.name, self.definition = snapshot, name, definition
         self.has_rows = definition.engine not in _WITHOUT_OWN_ROWS
+        self.has_snapshots = definition.engine in _WITH_SNAPSHOTS
         self.key = ChunkKey.of(definition)
         columns = [column for column in definition.columns if not column.period_edge]
         period = [column for column in definition.columns if column.period_edge] or _HIDDEN_PERIOD
@@ -125,13 +126,16 @@ class Table:
 
     def start(self, keys: KeyRange) -> Future[RowSum]:
         """Start to sum up a range."""
-        sql = f"SELECT {self._sum} FROM {self._source if keys == WHOLE_TABLE else self.rows_in(keys)}"
+        return self._snapshot.start(lambda server: self.read_sum(server, keys))
 
-        def read(server: Queries) -> RowSum:
-            rows, checksum = server.query(sql)[0]
-            return RowSum(int(rows or 0), int(checksum or 0))
+    def read_sum(self, server: Queries, keys: KeyRange) -> RowSum:
+        """Sum up a range in any neutral session, on a server where the table has these columns and this key."""
+        rows, checksum = server.query(f"SELECT {self._sum} FROM {self.selection(keys)}")[0]
+        return RowSum(int(rows or 0), int(checksum or 0))
 
-        return self._snapshot.start(read)
+    def selection(self, keys: KeyRange) -> str:
+        """Return the SQL after FROM for a range, which may be the whole of a table without a key."""
+        return self._source if keys == WHOLE_TABLE else self.rows_in(keys)
 
     def wait(self, started: Future[_T]) -> _T:
         with _naming(self.name):
