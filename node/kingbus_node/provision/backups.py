@@ -13,6 +13,7 @@ from kingbus_node.archive.usable_backups import ListedBackup, list_backups
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import version_number
+from kingbus_node.dbserver.fingerprints import Fingerprints
 from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.fill import SqlDump
 
@@ -37,7 +38,8 @@ def choose_backup(
                 backup = _loadable(item)
                 version = version_number(backup.server_version)
                 check_series(session, f"backup {item.id}", version, Reason.BACKUP)
-                dump = SqlDump(backup.id, backup.bytes, backup.started, partial(_read, catalog, backup), version)
+                chunks, fingerprints = partial(_read, catalog, backup), partial(_read_fingerprints, catalog, backup)
+                dump = SqlDump(backup.id, backup.bytes, backup.started, chunks, version, fingerprints)
                 return dump, find_start(item, backup)
             except OperationError as error:
                 if wanted is not None:
@@ -73,5 +75,18 @@ def _read(catalog: ArchiveCatalog, backup: Backup) -> Iterator[bytes]:
     except ObjectError as error:  # only reading finds this, so the next run would choose the same backup
         raise OperationError(
             f"{error}. Run this again with --backup and the id of an older one from `kingbus backup list`",
+            Reason.BACKUP,
+        ) from error
+
+
+def _read_fingerprints(catalog: ArchiveCatalog, backup: Backup) -> Fingerprints | None:
+    try:
+        return BackupStore(catalog.bucket, catalog.keys).read_fingerprints(backup)
+    except KeysError:
+        raise
+    except ObjectError as error:
+        raise OperationError(
+            f"{error}. Run this again with --backup and the id of an older one, or with --accept-differences to load "
+            "this one without a comparison",
             Reason.BACKUP,
         ) from error
