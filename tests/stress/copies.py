@@ -1,0 +1,253 @@
+"""``make copies``: copy random schemas and values, and check Kingbus's verdicts against an independent comparison.
+
+For each seed:
+
+1. `backup create` and `restore --into` must give the same bytes, and report that.
+2. The copy becomes a replica. While clients write, `replicas verify` must find it equal.
+3. Two thirds of its objects get one unlogged change each. `replicas verify` must name exactly those.
+
+A failure prints the options that repeat it, with only the parts of the schema that it concerns.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+from support.random_data.dice import TRAITS, install_named_zone
+from support.random_data.oracle import Aspect, Contents, Subject, differences, read_contents
+from support.random_data.parts import Part, refusal
+from support.random_data.schema import RandomSchema, remove_schema
+from support.random_data.session import RawSession
+from support.servers.archives import wait_gtids_archived
+from support.servers.fixtures import Pool
+from support.servers.long_runs import Report, progress_printer, temporary_pool
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
+from kingbus_node.demo.servers.releases import RELEASES
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+
+_COMMAND_SECONDS = 240
+_WRITE_PAUSE = 0.01
+_FEWEST_TABLES = 30
+"""With fewer, the server has refused too much of a schema for a run to mean anything."""
+
+
+class Failure(AssertionError):
+    """A property that does not hold. `parts` has the numbers of those that show it, if they are known."""
+
+    def __init__(self, message: str, parts: Iterable[int | None] = ()) -> None:
+        super().__init__(message)
+        self.parts = sorted({number for number in parts if number is not None})
+
+
+class Copies:
+    """A source with a node and an archive, and a second server. Each seed empties both."""
+
+    def __init__(self, pool: Pool, release: str, copy_release: str = "", without: Collection[str] = ()) -> None:
+        self._without = without
+        self._options = [f"--release={release}", *(f"--without={trait}" for trait in without)]
+        self._options += [f"--copy-release={copy_release}"] if copy_release else []
+        self._source, self._copy = pool.server(release), pool.server(copy_release or release)
+        for server in (self._source, self._copy):
+            install_named_zone(server)
+        directory = pool.directory / f"copies-{self._source.server_id}"
+        (directory / "bucket").mkdir(parents=True)
+        archive = {"url": f"file://{directory}/bucket", "interval": "100ms"}
+        self._node = pool.node(self._source, {"archive": archive})
+        self._dba = Dba(directory / "dba", self._copy.binaries, archive)
+
+    def check(self, seed: int, only: Collection[int] = ()) -> str:
+        """Check the properties for a seed, or `only` for some parts of it. Return a summary, or raise Failure."""
+        self._empty()
+        schema = RandomSchema(seed, self._source, self._without)
+        schema.parts = {number: part for number, part in schema.parts.items() if not only or number in only}
+        schema.create(self._source)
+        self._copy.sql(schema.copy_settings)
+        expected = read_contents(self._source)
+        tables = [rows for subject, rows in expected.items() if subject.aspect is Aspect.ROWS]
+        assert only or len(tables) >= _FEWEST_TABLES, [part.refused[:1] for part in schema.parts.values()]
+        try:
+            self._check_restore(schema, expected)
+            writes = self._check_equal_under_load(schema)
+            changes = self._check_changes_are_found(schema)
+        except Failure as failure:
+            failure.parts = failure.parts or sorted(only)
+            failure.add_note(self._describe(seed, schema, failure.parts))
+            raise
+        rows = sum(table.total() for table in tables)
+        return f"{len(tables)} tables with {rows} rows are equal, also under {writes} writes; {changes} changes found"
+
+    def shrink(self, seed: int, failure: Failure) -> Failure:
+        """Halve the parts of a seed for as long as one half still fails, and return the last failure."""
+        parts = failure.parts or list(RandomSchema(seed, self._source, self._without).parts)
+        if len(parts) > 1:
+            for half in (parts[: len(parts) // 2], parts[len(parts) // 2 :]):
+                try:
+                    self.check(seed, half)
+                except Failure as smaller:
+                    return self.shrink(seed, smaller)
+        return failure
+
+    def _empty(self) -> None:
+        copy, dialect = self._copy, Dialect(self._copy.flavor, self._copy.binaries.version)
+        word = "SLAVE" if copy.binaries.release.is_mysql_5 else "REPLICA"
+        copy.sql("SET GLOBAL sql_mode = DEFAULT", f"STOP {word}", f"RESET {word} ALL")
+        remove_schema(copy, logged=False)
+        copy.sql(dialect.reset_binlogs, *(["SET GLOBAL gtid_slave_pos = ''"] if copy.flavor is Flavor.MARIADB else []))
+        remove_schema(self._source, logged=True)
+
+    def _check_restore(self, schema: RandomSchema, expected: Contents) -> None:
+        wait_gtids_archived(self._source, self._node)
+        backup = self._run([*backup_arguments(self._source), "-o", "json"])
+        if backup.returncode != 0:
+            raise Failure(f"backup create failed:\n{backup.stderr}")
+        restore = self._run(restore_arguments(self._copy, f"--backup={json.loads(backup.stdout)['id']}"))
+        output = restore.stdout + restore.stderr
+        if restore.returncode != 0 and "--accept-differences" not in output:
+            raise Failure(f"restore --into failed:\n{output}")
+        if found := differences(expected, read_contents(self._copy)):
+            raise _differing(f"the copy differs, and restore --into exited with {restore.returncode}", found, schema)
+        if restore.returncode != 0 or "not compared" in output.lower():
+            raise Failure(f"the copy is equal, but restore --into does not say so:\n{output}")
+
+    def _check_equal_under_load(self, schema: RandomSchema) -> int:
+        replicate(self._copy, Upstream(self._node.port))
+        with self._writing([part for part in schema.parts.values() if part.write], schema.dice) as writes:
+            code, named, output = self._verify()
+        wait_caught_up(self._source, self._copy)
+        if found := _without_counters(differences(read_contents(self._source), read_contents(self._copy))):
+            raise _differing("replication itself has changed the copy", found, schema)
+        if code != 0:
+            parts = (number for number, part in schema.parts.items() if _named(part, named))
+            raise Failure(f"the replica is equal, but replicas verify exited with {code}:\n{output}", parts)
+        return len(writes)
+
+    @contextmanager
+    def _writing(self, parts: list[Part], rng: random.Random) -> Iterator[list[str]]:
+        """Write to the source inside the context. Yield the list of the statements that it has accepted."""
+        done, writes = threading.Event(), []
+
+        def write() -> None:
+            with RawSession(self._source, logged=True) as session:
+                while parts:
+                    part = rng.choice(parts)
+                    part.enter(session)
+                    if not refusal(session, statement := part.write()):
+                        writes.append(statement)
+                    if done.wait(_WRITE_PAUSE):
+                        return
+
+        with ThreadPoolExecutor(1) as threads:
+            client = threads.submit(write)
+            try:
+                yield writes
+            finally:
+                done.set()
+                client.result()
+
+    def _check_changes_are_found(self, schema: RandomSchema) -> int:
+        before = read_contents(self._copy)
+        with RawSession(self._copy, logged=False) as session:
+            changes = {n: part.change(session) for n, part in schema.parts.items() if n in schema.to_change}
+        found = _without_counters(differences(before, read_contents(self._copy)))
+        changed = {schema.part_of(subject.name) for subject in found}
+        code, named, output = self._verify()
+        reported = {number for number, part in schema.parts.items() if _named(part, named)}
+        lines = [f"not found: {changes.get(number)}" for number in changed - reported]
+        lines += [f"equal, but reported: {schema.parts[number].names}" for number in reported - changed]
+        if lines or code != (1 if changed else 0):
+            raise Failure("\n".join([f"replicas verify exited with {code}", *lines, output]), changed ^ reported)
+        return len(changed)
+
+    def _verify(self) -> tuple[int, list[str], str]:
+        """Run `replicas verify`. Return its exit code, the names of the objects that differ, and its output."""
+        admin = f"--admin=http://127.0.0.1:{self._node.admin_port}"
+        done = self._run(
+            ["replicas", "verify", f"127.0.0.1:{self._copy.port}", "--defaults-file=my.cnf", admin, "-ojson"]
+        )
+        found = json.loads(done.stdout)["differences"] if done.stdout else []
+        return done.returncode, [finding["name"] for finding in found], done.stdout + done.stderr
+
+    def _run(self, arguments: list[str]) -> subprocess.CompletedProcess[str]:
+        with self._dba.start(arguments, subprocess.PIPE, subprocess.PIPE) as process:
+            try:
+                stdout, stderr = process.communicate(timeout=_COMMAND_SECONDS)
+            finally:
+                process.kill()
+        return subprocess.CompletedProcess(arguments, process.returncode, stdout, stderr)
+
+    def _describe(self, seed: int, schema: RandomSchema, parts: list[int]) -> str:
+        options = [*self._options, f"--seed={seed}", "--rounds=1", *(f"--only={number}" for number in parts)]
+        lines = [f"source: {schema.source_settings}", f"copy: {schema.copy_settings}"]
+        for number in parts:
+            created = [text for text in schema.parts[number].accepted if not text.startswith("INSERT")]
+            lines.append(f"part {number}, without its rows: {'; '.join(created)!r}")
+        return "\n".join(
+            [*lines, f"To repeat it: make copies ARGS='{' '.join(options)}{'' if parts else ' --shrink'}'"]
+        )
+
+
+def _named(part: Part, named: list[str]) -> bool:
+    """Return whether one of a part's objects is among the names that a command has printed."""
+    ours = {f"{part.database}.{name}" for name in part.names}
+    return any(name in ours or name.startswith(tuple(f"'{user}'@" for user in part.names)) for name in named)
+
+
+def _without_counters(found: Mapping[Subject, str]) -> dict[Subject, str]:
+    """Leave out the next values of AUTO_INCREMENT, which an INSERT moves even if it adds no row."""
+    return {subject: text for subject, text in found.items() if subject.aspect is not Aspect.COUNTER}
+
+
+def _differing(problem: str, found: Mapping[Subject, str], schema: RandomSchema) -> Failure:
+    lines = [
+        f"part {schema.part_of(subject.name)}, {subject.aspect} of {subject.name!r}: {text}"
+        for subject, text in found.items()
+    ]
+    return Failure("\n".join([f"{problem}:", *lines]), (schema.part_of(subject.name) for subject in found))
+
+
+def _run_seeds(args: argparse.Namespace, release: str, log: Report) -> int:
+    """Check the seeds on one release, and return how many of them failed."""
+    failures = 0
+    with temporary_pool("copies", lean=True) as pool:
+        copies = Copies(pool, release, args.copy_release, args.without)
+        for seed in range(args.seed, args.seed + args.rounds):
+            try:
+                log(f"{release}, seed {seed}: {copies.check(seed, args.only)}")
+            except Failure as error:
+                failure = copies.shrink(seed, error) if args.shrink else error
+                log("\n".join([f"{release}, seed {seed} FAILED: {failure}", *failure.__notes__]))
+                failures += 1
+    return failures
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=10, help="the number of seeds for each release")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 20), help="the first seed")
+    parser.add_argument("--release", action="append", choices=RELEASES, help="can be repeated; default: all")
+    parser.add_argument("--copy-release", choices=RELEASES, default="", help="default: that of the source")
+    parser.add_argument("--only", type=int, action="append", default=[], help="create only this part of the schema")
+    parser.add_argument("--without", action="append", choices=TRAITS, default=[], help="leave this kind of data out")
+    parser.add_argument("--shrink", action="store_true", help="look for the fewest parts that show a failure")
+    args, log = parser.parse_args(), progress_printer()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # the commands of a background job would ignore it
+    releases = args.release or list(RELEASES)
+    failures = sum(_run_seeds(args, release, log) for release in releases)
+    log(f"{failures} of {args.rounds * len(releases)} seeds failed")
+    sys.exit(1 if failures else 0)
+
+
+if __name__ == "__main__":
+    main()
