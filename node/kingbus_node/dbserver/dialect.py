@@ -239,6 +239,11 @@ class Dialect:
         return self._mariadb_since(10, 11)
 
     @property
+    def marks_json_doubles(self) -> bool:
+        """Whether it is sure to print the double 1.0 in JSON with its point, and not like the integer 1."""
+        return self.is_mariadb or self._mysql_since(8)
+
+    @property
     def has_query_attributes(self) -> bool:
         return self._mysql_since(8, 0, 23)
 
