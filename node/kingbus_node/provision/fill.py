@@ -108,12 +108,14 @@ def replace_data(
     accept_differences: bool = False,
     position: Callable[[], FilePosition | None] = lambda: None,
     users: Collection[str] = (),
+    keep_login: bool = False,
 ) -> FillReport:
     """Empty a server that does not replicate, load the dump, compare the two, and then give the server the `gtids`. A
     load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted.
 
     `position` returns the dump's, if GTIDs will not do. `users`: those that the command may log in as, besides the
-    session's. Raises OperationError, such as CopyDiffersError, and ServerError.
+    session's. `keep_login`: the session's account stays as it is. Raises OperationError, such as CopyDiffersError, and
+    ServerError.
     """
     report, unreadable = FillReport.read(session), ""
     try:
@@ -129,7 +131,7 @@ def replace_data(
     elif earlier is Proof.LOADED and expected is not None:
         session.observer.note(f"{session.address} has the whole copy of an earlier run, so it is not loaded again.")
     else:
-        report = _load(session, client, dump, OwnParts.remember(session, record.command, users))
+        report = _load(session, client, dump, OwnParts.remember(session, record.command, users, keep_login=keep_login))
         report.gtids, report.position = str(gtids()), str(position() or "")
         session.run(report.statement())
         if expected is None and not unreadable:

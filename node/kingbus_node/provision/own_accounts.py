@@ -72,6 +72,13 @@ def read_own_accounts(server: Queries, administrators: Collection[str], *, has_c
     return found
 
 
+def read_login_account(server: Queries) -> OwnAccount:
+    """Return the session's own account, whatever its host."""
+    user, _, host = server.value("SELECT CURRENT_USER()").rpartition("@")
+    tables = [name for name in (_account_table(server), *_PRIVILEGE_TABLES) if has_table(server, f"mysql.{name}")]
+    return OwnAccount(user, host, {table: _read_rows(server, table, user, host) for table in tables})
+
+
 def put_back_accounts(server: Executor, accounts: Sequence[OwnAccount]) -> list[OwnAccount]:
     """Write those accounts into the grant tables that the copy lacks, or has with another password, and return them.
     They take effect with the copy's own.

@@ -9,7 +9,7 @@ from typing import Self
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.provision import journal
 from kingbus_node.provision.journal import Attachment
-from kingbus_node.provision.own_accounts import OwnAccount, read_own_accounts
+from kingbus_node.provision.own_accounts import OwnAccount, read_login_account, read_own_accounts
 from kingbus_node.provision.own_extensions import Extensions, read_extensions
 from kingbus_node.util.typed_json import decode
 
@@ -22,15 +22,20 @@ class OwnParts:
     extensions: Extensions
 
     @classmethod
-    def remember(cls, session: DbaSession, command: journal.Command, users: Collection[str]) -> Self:
+    def remember(
+        cls, session: DbaSession, command: journal.Command, users: Collection[str], *, keep_login: bool = False
+    ) -> Self:
         """Return the parts as they were before the first run changed the server, and save them in its journal. `users`:
-        those that the command logs in as, besides the session's. Raises ServerError and OperationError.
+        those that the command logs in as, besides the session's. `keep_login`: the session's account is one of
+        the parts too. Raises ServerError and OperationError.
         """
         saved = journal.read_attachment(session, Attachment.OWN_PARTS, lambda values: decode(cls, values))
         if isinstance(saved, cls):
             return saved
         has_copy = command is journal.Command.REBUILD
         accounts = read_own_accounts(session, {session.login.user, *users}, has_copy=has_copy)
+        if keep_login:
+            accounts.append(read_login_account(session))
         parts = cls(accounts, read_extensions(session))
         # A dry run must not show the password hashes.
         session.after_changes(lambda: session.run(journal.attach(Attachment.OWN_PARTS, parts)))
