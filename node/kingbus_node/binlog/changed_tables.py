@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.collations import codec_of
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType
-from kingbus_node.binlog.statements import DATABASES, QUERY_HEADER, status_variables
+from kingbus_node.binlog.statements import DATABASES, QUERY_HEADER, TIME_ZONE, status_variables
 from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
@@ -50,6 +50,7 @@ class Statement(NamedTuple):
     schema: str = ""  # the event's database, which for ALTER DATABASE is not the default one
     error: int = 0  # with which it ended on the source
     databases: tuple[str, ...] = ()  # all that it used, also through triggers, views and functions; or none if unknown
+    time_zone: str = ""  # the session's, if the statement has used it
 
     @classmethod
     def read(cls, event: Reader) -> Statement:
@@ -70,6 +71,7 @@ class Statement(NamedTuple):
             database,
             int.from_bytes(post[9:11], "little"),
             tuple(variables.get(DATABASES, b"").decode("utf-8", "replace").split("\0")[:-1]),
+            variables.get(TIME_ZONE, b"").decode("utf-8", "replace"),
         )
 
     @property

@@ -47,6 +47,8 @@ _VARIABLE_SIZES: Final = {0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3
 """The sizes in bytes of a QUERY event's fixed-length status variables ("Query_event" in MySQL's documentation)."""
 _STRINGS: Final = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
 """For status variables that hold strings: the number of length-prefixed strings, and of trailing bytes."""
+TIME_ZONE: Final = 5
+"""The status variable with the session's time zone, which only a statement that has used it has."""
 DATABASES: Final = 12
 """MySQL's status variable with the databases that a statement has used, each name followed by a NUL."""
 _TOO_MANY_DATABASES: Final = 254
@@ -55,7 +57,7 @@ _TOO_MANY_DATABASES: Final = 254
 def status_variables(variables: bytes, until: int) -> dict[int, bytes]:
     """Return a QUERY event's status variables by code, up to the code `until` or an unknown one.
 
-    It returns those of a fixed length, and `DATABASES` if that lists any.
+    It returns those of a fixed length, `TIME_ZONE`, and `DATABASES` if that lists any.
     """
     found: dict[int, bytes] = {}
     at = 0
@@ -68,6 +70,8 @@ def status_variables(variables: bytes, until: int) -> dict[int, bytes]:
                 found[code] = variables[start:at]
         elif code in _STRINGS:
             count, trailing = _STRINGS[code]
+            if code == TIME_ZONE and at < len(variables):
+                found[code] = variables[at + 1 : at + 1 + variables[at]]
             for _ in range(count):
                 at += 1 + (variables[at] if at < len(variables) else 0)
             at += trailing

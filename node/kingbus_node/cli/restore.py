@@ -48,6 +48,11 @@ _PORT: Final = 3307
     metavar="ID|FILE",
     help="The backup to load: an id, a dump file (also .gz or .zst), or `none`. By default, the newest that fits.",
 )
+@click.option(
+    "--accept-differences",
+    is_flag=True,
+    help="Go on after a load that differs from its backup, with a partial dump, or if rows keep a skipped change.",
+)
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
 @config_option("A node's configuration file, or a file with only its `archive` section.")
 @defaults_file_option
@@ -78,6 +83,7 @@ def restore(
     until_position: str | None,
     skip_gtid: tuple[str, ...],
     backup: str | None,
+    accept_differences: bool,
     dry_run: bool,
     path: Path,
     defaults_file: Path | None,
@@ -96,8 +102,8 @@ def restore(
 
     No running cluster is needed. Without a target, the restore ends where the archive does.
     """
-    if into is None and (skip_gtid or backup is not None or dry_run or defaults_file):
-        raise click.UsageError("--skip-gtid, --backup, --dry-run and --defaults-file need --into")
+    if into is None and (skip_gtid or backup is not None or accept_differences or dry_run or defaults_file):
+        raise click.UsageError("--skip-gtid, --backup, --accept-differences, --dry-run and --defaults-file need --into")
     if into is not None and sql is not None:
         raise click.UsageError("give only one of --into and --sql")
     if sql is not None and os.path.lexists(sql):
@@ -142,7 +148,7 @@ def restore(
                     _serve(recovery, target, config.serve, address, Path(temp), sql, stop_signal)
                 return
             server, login = Address.parse(into, MYSQL_PORT), Login.read(defaults_file)
-            request = RestoreRequest(backup, skip_gtid, configured_servers(path))
+            request = RestoreRequest(backup, skip_gtid, configured_servers(path), accept_differences)
             observer = Progress(stop_signal, dry_run=dry_run, again=restore_into.AGAIN)
             with (
                 closing(restore_into.await_target(find_target, target, config.archive.interval, observer)) as recovery,

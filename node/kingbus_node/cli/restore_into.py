@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,9 @@ from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.restore.caveats import list_some
 from kingbus_node.restore.into import RestoreInto
+from kingbus_node.restore.kept_mistakes import SHOWN, KeptMistakes
 from kingbus_node.restore.plan import RestorePlan, RestoreRequest
 from kingbus_node.restore.served_log import NotArchivedError, Restore
 from kingbus_node.restore.target import RestoreTarget
@@ -24,6 +27,12 @@ from kingbus_node.util.allocator import free_large_buffers
 
 AGAIN: Final = "Run the same command again to continue; once a backup is loaded, it needs the source's login"
 _MAX_ARCHIVE_WAIT: Final = 120.0
+
+
+class MistakeKeptError(click.ClickException):
+    """A restore that is complete, but in which ``--skip-gtid`` has not undone its transaction."""
+
+    exit_code = 3
 
 
 def await_target(find: Callable[[], Restore], target: RestoreTarget, interval: float, observer: Progress) -> Restore:
@@ -83,6 +92,7 @@ def run(
         return
     try:
         notes = into.run(plan, serve, listen, directory)
+        kept = into.kept_mistakes()
     except Disconnected as error:
         raise OperationError(f"lost the connection to {session.address}: {error}. {AGAIN}") from error
     finally:
@@ -90,6 +100,27 @@ def run(
     for note in notes:
         click.echo(output.printable(note))
     click.echo(f"Restored {session.address} up to {str(plan.target) or 'before the first transaction'}.")
+    if kept:
+        for line in _describe_kept(kept):
+            click.echo(output.printable(line))
+        if not request.accept_differences:
+            raise MistakeKeptError(
+                f"the restore of {session.address} is complete, but those rows may still have the values that were to "
+                "be left out. Correct them from a second restore with --before-gtid, or accept them with "
+                "--accept-differences. See docs/restore.md#leave-one-transaction-out"
+            )
+
+
+def _describe_kept(kept: KeptMistakes) -> Iterator[str]:
+    yield "Later transactions have written these rows again, with values that came from a transaction that is left out:"
+    for row in kept.rows:
+        yield f"  {row.table} where {row.key}, by {row.gtid}"
+    if sum(kept.counts.values()) > len(kept.rows):
+        yield f"  and more. In all: {list_some([f'{count:,} in {table}' for table, count in kept.counts.items()])}"
+    for table, gtid in islice(kept.unknown.items(), SHOWN):
+        yield f"  {table}, in rows that the binlog does not identify, from {gtid} on"
+    if len(kept.unknown) > SHOWN:
+        yield f"  and {len(kept.unknown) - SHOWN:,} more such tables"
 
 
 def _describe(plan: RestorePlan, server: Address) -> Iterator[str]:
@@ -111,5 +142,7 @@ def _describe(plan: RestorePlan, server: Address) -> Iterator[str]:
         taken = "" if plan.dump.taken is None else f"{output.utc(plan.dump.taken)}, "
         yield f"  Load backup {plan.dump.name} ({taken}{output.size(plan.dump.size)}). It replaces the accounts."
     yield f"  Replay from {str(plan.start.at or plan.start.position) or 'the first transaction'} to {plan.target}."
+    if plan.system_zone is not None:
+        yield f"  Run its statements in the source's time zone, {plan.system_zone}."
     if plan.skipped:
         yield f"  Leave out {', '.join(plan.skipped)}."

@@ -19,7 +19,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.binlog_status import BinlogStatus, read_binlog_status
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.semi_sync import SemiSync, read_semi_sync
 from kingbus_node.dbserver.facts.variables import read_variable
@@ -196,7 +196,10 @@ class SourcePoll:
             variables = self._read_variables(connection, listing)
             # While commits wait, MariaDB may block the question, and keep the session even after it is closed.
             may_block = info.dialect.blocks_binlog_queries and semi_sync.waiting > 0 and not at_login.semi_sync
-            if not may_block and _was_reset(connection, current):
+            binlog = None if may_block else _binlog_status(connection)
+            variables = replace(variables, binlog_filters=_binlog_filters(binlog, state.metadata))
+            # The dump of a source that was reset only waits, with heartbeats.
+            if binlog is not None and not binlog.end.reaches(FilePosition(current.file or "", current.position or 0)):
                 logger.warning("the source's binlog ends before %s %s", current.file, current.position)
                 reader.reconnect()
             else:
@@ -300,10 +303,16 @@ def _sighting(connection: ServerConnection, info: SourceInfo, current: SourceSta
     )
 
 
-def _was_reset(connection: ServerConnection, earlier: SourceStatus) -> bool:
-    """Return whether the source's binlog ends before what it has sent. Its dump only waits then, with heartbeats."""
+def _binlog_status(connection: ServerConnection) -> BinlogStatus | None:
     try:
-        end = read_binlog_end(connection)
-    except (QueryError, Refused):  # without REPLICATION CLIENT, the dump fails once the source has written enough
-        return False
-    return not end.reaches(FilePosition(earlier.file or "", earlier.position or 0))
+        return read_binlog_status(connection)
+    except (QueryError, Refused):  # the account may lack REPLICATION CLIENT
+        return None
+
+
+def _binlog_filters(status: BinlogStatus | None, metadata: Metadata) -> str:
+    """Return the source's binlog filters as the log stores them; those that it has, if they could not be read."""
+    if status is None:
+        stored = stored_variables(metadata)
+        return "" if stored is None else stored.binlog_filters
+    return " and ".join(f"{name}={value}" for name, value in status.filters.items())

@@ -18,6 +18,7 @@ from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_source import check_copyable, read_data_position
 from kingbus_node.provision.fill import SqlDump
+from kingbus_node.provision.history import History, check_history, describe_unproven
 from kingbus_node.provision.journal import unfinished_command
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 
@@ -68,6 +69,8 @@ def check_donor(
             f"{name} is so far behind that the cluster has purged the binlogs that it lacks. Use another server",
             Reason.POSITION,
         )
+    if check_history(cluster.binlogs.read_from_gtid, cluster.state, donor.login, name) is History.UNPROVEN and gtids:
+        donor.observer.note(describe_unproven(name))
     return gtids, None
 
 

@@ -27,6 +27,13 @@ _END: Final = re.compile(rb"^(-- Dump completed.*|/\*M?!\d+ SET (SQL_NOTES|NOTE_
 _USES_MYSQL: Final = b"\nUSE `mysql`;"
 _VERSION: Final = re.compile(rb"^-- Server version\t(\d{1,3})\.(\d{1,3})\.", re.MULTILINE)
 _STARTS_REPLICATION: Final = re.compile(rb"^START (SLAVE|REPLICA)\b", re.MULTILINE)
+_DATABASE: Final = re.compile(rb"^-- Host: .*    Database: (.+)$", re.MULTILINE)
+"""The header names a database unless the tool was run with --all-databases."""
+_TOOL: Final = re.compile(rb"^-- (MySQL|MariaDB) dump ", re.MULTILINE)
+_HEADER: Final = 2048  # bytes
+_ROUTINES: Final = b"\n-- Dumping routines for database "
+_EVENTS: Final = b"\n-- Dumping events for database "
+_SOME_ROWS: Final = b"\n-- WHERE:  "
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,15 +44,18 @@ class DumpFile:
     gtids: ExecutedSet
     size: int
     version: tuple[int, ...]  # of the server whose database `mysql` it has; () if it has none, or does not say
+    partial: str  # how it shows to have only a part of its server's tables or rows, as a phrase; '' if it does not
+    omitted_options: tuple[str, ...]  # of --routines and --events, those that its comments show no sign of
 
     @classmethod
     def inspect(cls, path: Path, flavor: Flavor, tick: Callable[[], None]) -> Self:
         """Read the whole file, calling `tick` often. Raises OperationError unless it is complete and has its GTIDs."""
         head, tail, size = b"", b"", 0
-        has_accounts = False
+        seen: set[bytes] = set()
         for chunk in _read(path):
             head, tail, size = head or chunk, tail[-_CHUNK:] + chunk, size + len(chunk)
-            has_accounts = has_accounts or _USES_MYSQL in tail
+            recent = tail[-len(chunk) - 100 :]
+            seen.update(mark for mark in {_USES_MYSQL, _ROUTINES, _EVENTS} - seen if mark in recent)
             tick()
         if not _END.search(tail[-200:]):
             raise _refusal(path, "is cut short, or is not an SQL dump: it lacks a dump's last line. Use another backup")
@@ -54,10 +64,13 @@ class DumpFile:
             raise _refusal(path, f"records no {flavor} GTIDs. Use a dump that was taken with {_OPTIONS[flavor]}")
         if _STARTS_REPLICATION.search(tail):
             raise _refusal(path, "starts replication from another server. Remove its START statement")
-        named = _VERSION.search(head) if has_accounts else None
+        named = _VERSION.search(head) if _USES_MYSQL in seen else None
         version = tuple(map(int, named.groups())) if named else ()
+        options = {"--routines": _ROUTINES, "--events": _EVENTS} if _TOOL.search(head[:_HEADER]) else {}
+        omitted = tuple(option for option, mark in options.items() if mark not in seen)
         try:
-            return cls(path, executed_from_json(flavor, found[1].decode(errors="replace")), size, version)
+            gtids = executed_from_json(flavor, found[1].decode(errors="replace"))
+            return cls(path, gtids, size, version, _partial(head, has_accounts=_USES_MYSQL in seen), omitted)
         except BinlogError as error:
             raise _refusal(path, f"has invalid GTIDs: {error}") from error
 
@@ -69,6 +82,14 @@ class DumpFile:
             yield chunk
         if size != self.size:
             raise _refusal(self.path, "changed while it was being loaded. Run the command again")
+
+
+def _partial(head: bytes, *, has_accounts: bool) -> str:
+    if database := _DATABASE.search(head[:_HEADER]):
+        return f"was taken without --all-databases, beginning with {database[1].decode(errors='replace')}"
+    if not has_accounts:
+        return "lacks the database mysql, and so was taken without --all-databases"
+    return "was taken with --where" if _SOME_ROWS in head else ""
 
 
 def _read(path: Path) -> Iterator[bytes]:

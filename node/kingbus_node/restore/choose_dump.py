@@ -19,8 +19,12 @@ from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.start import ReplayStart, find_replay_start, has_passed
 
 
+class PartialDump(SqlDump):
+    """A dump with only some of the data that its GTIDs claim, which the user has accepted."""
+
+
 def choose_dump(
-    restore: Restore, session: DbaSession, wanted: str | None, skipped: Collection[str]
+    restore: Restore, session: DbaSession, wanted: str | None, skipped: Collection[str], *, accept_partial: bool
 ) -> tuple[SqlDump, ReplayStart]:
     """Return the `wanted` backup, or the newest dump that has none of the `skipped` GTIDs and leads to the target, and
     the start of its replay. Raises OperationError and StoreError.
@@ -35,8 +39,10 @@ def choose_dump(
         file = DumpFile.inspect(Path(wanted), session.dialect.flavor, session.tick)
         if () < file.version < (8,):  # an older server may well load a later one's file
             check_series(session, wanted, file.version, Reason.BACKUP)
-        dump = SqlDump(file.path.name, file.size, None, file.chunks, file.version)
-        return dump, _start(restore, file.gtids, wanted, skipped)
+        start = _start(restore, file.gtids, wanted, skipped)
+        _check_contents(session, file, accept_partial=accept_partial)
+        kind = PartialDump if file.partial else SqlDump
+        return kind(file.path.name, file.size, None, file.chunks, file.version), start
 
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
         if item.range is None:
@@ -61,6 +67,24 @@ def choose_dump(
     if not restore.state.metadata.by_position:
         if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
     return choose_backup(restore.catalog, session, wanted, find_start, if_none)
+
+
+def _check_contents(session: DbaSession, file: DumpFile, *, accept_partial: bool) -> None:
+    """Refuse a partial dump, whose GTIDs claim all of its server's data, and warn of one that may be partial."""
+    if file.partial and not accept_partial:
+        raise OperationError(
+            f"{file.path} is a partial dump: it {file.partial}. The server would have all of the source's GTIDs, but "
+            "only some of its data. Use a full dump, or to restore only that part, add --accept-differences",
+            Reason.BACKUP,
+        )
+    if file.partial:
+        session.observer.note(f"Warning: {file.path} is a partial dump: it {file.partial}.")
+    # Older servers keep stored programs in tables of the database mysql, which every full dump has.
+    if file.omitted_options and (file.partial or session.dialect.has_data_dictionary):
+        session.observer.note(
+            f"Warning: {file.path} seems to have been taken without {' and '.join(file.omitted_options)}, so it lacks "
+            "any that the source had."
+        )
 
 
 def _start(

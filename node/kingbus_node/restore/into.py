@@ -8,11 +8,17 @@ from __future__ import annotations
 import contextlib
 import errno
 import secrets
-from collections.abc import Iterator
+import sqlite3
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.archive.backups import is_backup_id
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import executed_from_json
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba import channel
@@ -23,15 +29,25 @@ from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.tables import read_table
+from kingbus_node.dbserver.markers import Mark
 from kingbus_node.provision import journal
 from kingbus_node.provision.fill import Phase, change_back, change_settings, replace_data
 from kingbus_node.provision.load import end_earlier_load
+from kingbus_node.provision.marking import set_mark
+from kingbus_node.provision.report import FillReport
 from kingbus_node.provision.resume import resume_position, set_position
+from kingbus_node.restore.caveats import binlog_filter_warnings, float_warnings, numbering_warnings
+from kingbus_node.restore.choose_dump import PartialDump
+from kingbus_node.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
 from kingbus_node.restore.plan import RestorePlan, RestorePlanner, RestoreRequest
 from kingbus_node.restore.record import FORGET_SKIPPED, RestoreJournal, record_skipped, skipped_earlier
 from kingbus_node.restore.replay import Replay
 from kingbus_node.restore.scheduled_events import disable_events, read_events, restore_events
+from kingbus_node.restore.schema_changes import SchemaChange, schema_changes
 from kingbus_node.restore.served_log import Restore, one_time_account, serve_options
+from kingbus_node.restore.start import find_replay_start, has_gtid
+from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
 
 _ANY: Final = ("0.0.0.0", "::")
@@ -54,11 +70,20 @@ class RestoreInto:
         end_earlier_load(self._session, self._session.tick)
         self._channel.stop()
 
-    def run(self, plan: RestorePlan, serve: ServeSettings, listen: Address | None, directory: Path) -> list[str]:
-        """Take the server to the target, and return notes for the user."""
+    def run(
+        self,
+        plan: RestorePlan,
+        serve: ServeSettings,
+        listen: Address | None,
+        directory: Path,
+        at_target: Callable[[], None] = lambda: None,
+    ) -> list[str]:
+        """Take the server to the target, and return notes for the user. `at_target` is called once it is there, while
+        it still has the settings of the replay.
+        """
         if plan.is_done:
             return [*self._notes(plan)]
-        listener, password = self._listen(serve, listen, directory)
+        listener, password = self._listen(serve, listen, directory, plan.system_zone)
         record = _next_journal(plan)
         if plan.dump is not None:
             set_position(self._session, record, plan.start.at)
@@ -68,24 +93,32 @@ class RestoreInto:
                 self._load(plan, record)
             self._replay(plan, record, listener, password)
             self._verify(plan)
-            notes = [*restore_events(self._restore, self._session, record, self._session.tick), *self._notes(plan)]
+            notes = [
+                *FillReport.read(self._session).lines(),
+                *restore_events(self._restore, self._session, record, self._session.tick),
+                *self._caveats(plan, record),
+                *self._notes(plan),
+            ]
+            at_target()
             record_skipped(self._session, plan.skipped)
-            self._change_back(record, finished=True)
+            self._change_back(record, finished=not record.spare)
         except BaseException:
             with contextlib.suppress(ServerError):  # the next run will do it
                 self._channel.stop()
                 # Without GTIDs, the channel alone knows how far the server has come.
                 knows_position = resume_position(self._session, self._channel, record) is not None
-                if not (knows_position or self._channel.has_temporary_tables()):
+                if record.spare or not (knows_position or self._channel.has_temporary_tables()):
                     self._change_back(record, finished=False)
             raise
         return notes
 
-    def _listen(self, serve: ServeSettings, listen: Address | None, directory: Path) -> tuple[Address, str]:
+    def _listen(
+        self, serve: ServeSettings, listen: Address | None, directory: Path, system_zone: str | None
+    ) -> tuple[Address, str]:
         """Start serving the log. Return the address that the server is to connect to, and the password."""
         account, local = one_time_account(directory, channel.NAME), self._session.connection.local_host
         listen = listen or Address(local, 0)
-        options = serve_options(serve, listen, directory, account)
+        options = replace(serve_options(serve, listen, directory, account), system_zone=system_zone)
         try:
             supervisor = self._restore.serve(options)
         except OSError as error:
@@ -100,6 +133,8 @@ class RestoreInto:
         self._channel.remove()
         self._session.run(FORGET_SKIPPED)
         replace_data(self._session, plan.client, plan.dump, lambda: plan.start.position, record)
+        if isinstance(plan.dump, PartialDump):
+            set_mark(self._session, Mark.DIFFERS)
 
     def _replay(self, plan: RestorePlan, record: RestoreJournal, listener: Address, password: str) -> None:
         session = self._session
@@ -133,7 +168,43 @@ class RestoreInto:
                 Reason.POSITION,
             )
 
+    def kept_mistakes(self) -> KeptMistakes:
+        """Return where the transactions that were left out on the restored server have an effect all the same."""
+        restore, session = self._restore, self._session
+        skipped = skipped_earlier(session)
+        with restore.open_reader() as reader:
+            ends = filter(None, (reader.first_entry_where(partial(has_gtid, gtid=gtid)) for gtid in skipped))
+            starts = [reader.state_after(end - 1).open_index or end for end in ends]
+        events = restore.events_from(min(starts), session.tick) if starts else ()
+        try:
+            return find_kept_mistakes(events, skipped, partial(read_table, session))
+        except (BinlogError, sqlite3.Error) as error:
+            raise OperationError(
+                f"{session.address} is at the target, but the search for rows that keep a skipped change has failed: "
+                f"{error}",
+                Reason.SKIP,
+            ) from error
+
+    def _caveats(self, plan: RestorePlan, record: RestoreJournal) -> Iterator[str]:
+        restore, session = self._restore, self._session
+        if record.backup and not is_backup_id(record.backup):
+            yield from float_warnings(session)
+        position, at = executed_from_json(plan.end.flavor, record.start), FilePosition.match(record.position)
+
+        def is_replayed(change: SchemaChange) -> bool:
+            if at is not None:
+                return not at.reaches(change.end)
+            return bool(change.gtid) and not has_gtid(position, change.gtid) and change.gtid not in plan.skipped
+
+        try:
+            first = find_replay_start(restore, position, "the backup", plan.skipped, at).file
+        except OperationError:  # an earlier run began there, and the archive has lost those binlogs since
+            first = plan.start.file
+        with restore.open_reader() as reader:
+            yield from numbering_warnings(filter(is_replayed, schema_changes(reader, first.start_index, session.tick)))
+
     def _notes(self, plan: RestorePlan) -> Iterator[str]:
+        yield from binlog_filter_warnings(stored_variables(self._restore.state.metadata))
         for xid in prepared_xa(self._session):
             yield f"The XA transaction {xid} was prepared at the target, and still is: run XA COMMIT or XA ROLLBACK."
         for gtid in sorted(skipped_earlier(self._session).union(plan.skipped)):
@@ -148,7 +219,7 @@ class RestoreInto:
         left = replace(record, phase=phase, server_id="", settings={}, filters={}, fragile=False)
         # After half a load, a flush could lock everybody out.
         flush = [FLUSH_PRIVILEGES] if record.phase is Phase.REPLAYING else []
-        change_back(session, record.settings, journal.DROP if finished else left.statement(), *flush)
+        change_back(session, record.settings, journal.delete(session) if finished else left.statement(), *flush)
 
 
 def _next_journal(plan: RestorePlan) -> RestoreJournal:
@@ -162,6 +233,7 @@ def _next_journal(plan: RestorePlan) -> RestoreJournal:
     return replace(
         record,
         skipped=plan.skipped,
+        spare=plan.request.spare,
         # A server ignores events with its own server_id, which a source or this command may have too.
         server_id=record.server_id or str(2**31 + secrets.randbelow(2**31 - 1)),
         settings={"server_id": variables["server_id"]} | record.settings,

@@ -18,16 +18,25 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import ClientProgram
 from kingbus_node.dbserver.dba.position import anonymous_binlog, read_position
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dba.settings import Settings, check_fixed_settings, exact_settings, working_settings
+from kingbus_node.dbserver.dba.settings import (
+    Settings,
+    check_fixed_settings,
+    exact_settings,
+    has_system_zone_of,
+    working_settings,
+)
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.sessions import read_application_users
 from kingbus_node.dbserver.facts.variables import Variables, read_status
 from kingbus_node.provision.fill import Phase, SqlDump
+from kingbus_node.provision.history import History, check_archive_history
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import find_client
 from kingbus_node.provision.resume import resume_position
 from kingbus_node.provision.roles import refuse_if_in_use
+from kingbus_node.provision.time_zone import constant_offset, lacks_gtid, refuse_zone_statements
 from kingbus_node.restore.choose_dump import choose_dump
 from kingbus_node.restore.contents import NO_BACKUP, ServerContents, classify_contents
 from kingbus_node.restore.record import RestoreJournal, skipped_earlier
@@ -35,7 +44,7 @@ from kingbus_node.restore.schema_changes import schema_changes
 from kingbus_node.restore.served_log import Restore
 from kingbus_node.restore.start import ReplayStart, find_replay_start, has_gtid, has_passed, locate
 from kingbus_node.serve.dump.mysql_start import writer_uuids
-from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.util.addresses import Address
 
 
@@ -46,6 +55,8 @@ class RestoreRequest:
     backup: str | None = None
     skip: Sequence[str] = ()
     managed: Collection[Address] = ()
+    accept_differences: bool = False
+    spare: bool = False  # the server only tests backups: it keeps its journal, and each run loads it anew
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +74,8 @@ class RestorePlan:
     settings: Settings  # to change
     fragile: bool  # see `RestoreJournal.fragile`
     is_done: bool  # the server is at the target, and nothing is left to do
+    system_zone: str | None  # the UTC offset that replayed statements get in place of the time zone SYSTEM
+    request: RestoreRequest
 
 
 class RestorePlanner:
@@ -94,7 +107,7 @@ class RestorePlanner:
         start = self._start_on_server(skipped, end)
         dump = None
         if start is None:
-            dump, start = choose_dump(self._restore, session, self._request.backup, skipped)
+            dump, start = self._choose_dump(self._request.backup, skipped)
         exact = exact_settings(variables, source)
         is_ordered = _has_one_order(start.position, end)
         return RestorePlan(
@@ -110,7 +123,29 @@ class RestorePlanner:
             | exact,
             fragile=bool(exact),
             is_done=dump is None and self._journal is None and has_reached(start.position, end),
+            system_zone=None if source is None else self._system_zone(source, start, skipped),
+            request=self._request,
         )
+
+    def _choose_dump(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump, ReplayStart]:
+        accepts = self._request.accept_differences
+        return choose_dump(self._restore, self._session, wanted, skipped, accept_partial=accepts)
+
+    def _system_zone(self, source: SourceVariables, start: ReplayStart, skipped: list[str]) -> str | None:
+        """Return `RestorePlan.system_zone`, or refuse a server that cannot be made to convert times as the source."""
+        session, restore = self._session, self._restore
+        if has_system_zone_of(session, source, restore.state.timestamp):
+            return None
+        if (offset := constant_offset(source)) is None:
+            index = start.file.start_index
+            if start.at is not None:
+                with restore.open_reader() as reader:
+                    index, _ = reader.locate(start.file.id, start.at.offset)
+            events = restore.events_from(index, session.tick)
+            refuse_zone_statements(
+                session, source, events, lambda gtid: gtid not in skipped and lacks_gtid(start.position, gtid)
+            )
+        return offset
 
     def _refuse_source(self, end: ExecutedSet) -> None:
         """Refuse a source that nobody is reading from, or a copy that cannot be told from one."""
@@ -158,6 +193,9 @@ class RestorePlanner:
     def _start_on_server(self, skipped: list[str], end: ExecutedSet) -> ReplayStart | None:
         """Return the start for the data that the server has, or None if a backup is to be loaded."""
         journal, wanted = self._journal, self._request.backup
+        if self._request.spare or (journal is not None and journal.spare):
+            self._check_spare(end)
+            return None
         by_position = self._restore.state.metadata.by_position
         match classify_contents(journal, wanted, is_empty=is_empty(self._session), target_by_position=by_position):
             case ServerContents.EMPTY:
@@ -185,6 +223,26 @@ class RestorePlanner:
             case unknown:
                 assert_never(unknown)
 
+    def _check_spare(self, end: ExecutedSet) -> None:
+        """Refuse to empty a server, unless it has only what a test of a backup has loaded."""
+        journal = self._journal
+        if journal is None:
+            if not is_empty(self._session):
+                raise OperationError(
+                    f"{self._name} has data that `kingbus backup verify` did not load. Use an empty server",
+                    Reason.NOT_EMPTY,
+                )
+        elif not journal.spare:
+            raise OperationError(
+                f"`kingbus restore --into` has not finished on {self._name}. Use another server", Reason.UNFINISHED
+            )
+        elif self._request.backup == NO_BACKUP:
+            raise OperationError(
+                f"{self._name} has only what `kingbus backup verify` has left. Load a backup", Reason.BACKUP
+            )
+        elif not journal.position and journal.phase is not Phase.LOADING:
+            self._refuse_own_writes(end)
+
     def _refuse_partial_backup(self) -> None:
         """Refuse to replay on half a backup."""
         assert self._journal is not None
@@ -201,7 +259,22 @@ class RestorePlanner:
                 "own GTIDs, leave out --backup",
                 Reason.NOT_EMPTY,
             )
+        if self._journal is None:
+            self._refuse_stranger(start.position, end)
         return start
+
+    def _refuse_stranger(self, position: ExecutedSet, end: ExecutedSet) -> None:
+        """Refuse a server whose GTIDs fit, but whose data is that of another cluster, or may be and is in use."""
+        session, restore = self._session, self._restore
+        history = check_archive_history(restore.catalog, restore.state, session.login, session.address)
+        if (history is History.PROVEN and position) or has_reached(position, end):
+            return
+        if users := read_application_users(session):
+            raise OperationError(
+                f"{self._name} is in use by {', '.join(users)}, and nothing proves that its data is from this "
+                "archive's source. Check --into, or if it is the right server, disconnect those clients",
+                Reason.IN_USE,
+            )
 
     def _resumed_by_gtid(self, skipped: list[str]) -> ReplayStart | None:
         """Return where an unfinished replay continues, or None if it has to start over, as for an earlier target."""
@@ -218,7 +291,7 @@ class RestorePlanner:
         if at is None or journal.skipped != skipped or self._request.backup not in (None, journal.backup):
             return None
         try:
-            choose_dump(self._restore, session, journal.backup, skipped)  # the target may be another one by now
+            self._choose_dump(journal.backup, skipped)  # the target may be another one by now
             return find_replay_start(self._restore, read_position(session), self._name, skipped, at)
         except OperationError:
             return None

@@ -27,6 +27,7 @@ class RestoreJournal(FillJournal):
     fragile: bool = False  # with its original settings and filters, the server would apply the log wrongly
     events: list[tuple[str, str, bool | None]] | None = None  # schema, name and whether enabled, before the replay
     replayed_events: list[tuple[str, str]] = field(default_factory=list)  # those that it has created or altered
+    spare: bool = field(default=False, metadata={"sparse": True})  # see `RestoreRequest.spare`
 
 
 def skipped_earlier(session: DbaSession) -> set[str]:

@@ -10,7 +10,7 @@ import secrets
 import shutil
 import threading
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -25,6 +25,7 @@ from kingbus_node.archive.verify import arrival_time, format_time, replay
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.stream import CHUNK
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPosition, TargetResolver, imports_at
 from kingbus_node.serve.connections import ReplicaReport
@@ -39,6 +40,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
+from kingbus_node.store.stored_events import strip_framing
 from kingbus_node.util.addresses import Address
 
 _MAX_LAG: Final = 10_000
@@ -110,6 +112,13 @@ class Restore:
     def open_reader(self) -> contextlib.closing[LogReader]:
         """Return a reader of the served log, which fetches from the archive as it goes."""
         return contextlib.closing(LogReader(self._log.directory, remote=self._cache))
+
+    def events_from(self, index: int, tick: Callable[[], None]) -> Iterator[bytes]:
+        """Yield the log's events from an entry to the target, in chunks. Raises StoreError."""
+        with self.open_reader() as reader, contextlib.closing(reader.cursor(index)) as cursor:
+            while (block := cursor.read(CHUNK)) is not None:
+                tick()
+                yield strip_framing(block)
 
     def readers(self) -> list[ReplicaReport]:
         table = None if self._supervisor is None else self._supervisor.connections

@@ -19,6 +19,7 @@ class ServeOptions:
     read_lease: seconds without quorum contact after which serving stops; None if contact is not tracked.
     archive_cache: the directory for binlogs fetched from the archive; None without an archive.
     finite: the log will never grow, as in a restore; see `DumpSettings`.
+    system_zone: only for a restore; see `DumpSettings`.
     """
 
     log_dir: Path
@@ -39,6 +40,7 @@ class ServeOptions:
     read_lease: float | None = None
     archive_cache: Path | None = None
     finite: bool = False
+    system_zone: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,7 +74,9 @@ _Positions = dict[int, tuple[str, int, int, int, int]]
 
 def _dump_settings(options: ServeOptions) -> DumpSettings:
     """Return the settings for dumps. Their wait for late data grows by the read lease: a node may lag that long."""
-    settings = DumpSettings(server_id=options.server_id, finite=options.finite)
+    settings = DumpSettings(server_id=options.server_id, finite=options.finite, system_zone=options.system_zone)
+    if options.system_zone is not None:  # a statement can be changed only if one block has all of it
+        settings = replace(settings, block_bytes=settings.large_block_bytes)
     return (
         settings
         if options.read_lease is None

@@ -49,10 +49,13 @@ class SourceVariables:
     session_values: Mapping[str, VariableValue]
     """The variables that have no global value, as a new session sees them."""
     utc_offset: int = 0  # seconds by which the source's SYSTEM time zone is ahead of UTC
+    binlog_filters: str = ""  # such as "binlog_ignore_db=stats"; few servers have variables for them
 
     def to_metadata(self, identity: str) -> Changes:
         """Return the change that stores the variables. `identity` names the server that they were read from."""
         content = {"global": self.global_values, "session": self.session_values, "utc_offset": self.utc_offset}
+        if self.binlog_filters:
+            content["binlog_filters"] = self.binlog_filters
         text = json.dumps(content, sort_keys=True, separators=(",", ":"))
         return Metadata.variables.to(
             StoredVariables(identity, base64.b64encode(zlib.compress(text.encode(), 9)).decode())
@@ -82,4 +85,6 @@ def ignores_case(metadata: Metadata) -> bool | None:
 @lru_cache(maxsize=2)
 def _decode(packed: str) -> SourceVariables:
     content = json.loads(zlib.decompress(base64.b64decode(packed)))
-    return SourceVariables(content["global"], content["session"], content["utc_offset"])
+    return SourceVariables(
+        content["global"], content["session"], content["utc_offset"], content.get("binlog_filters", "")
+    )

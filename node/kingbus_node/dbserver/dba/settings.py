@@ -116,6 +116,13 @@ def check_fixed_settings(session: DbaSession, variables: Variables, source: Sour
         raise OperationError(f"{session.address} {problem}", Reason.SETTINGS)
 
 
+def has_system_zone_of(session: DbaSession, source: SourceVariables, at: int) -> bool:
+    """Return whether the server seems to have the source's system time zone. `at`: as in `check_fixed_settings`."""
+    # Abbreviations change with daylight saving time. But London in winter has UTC's offset, and is not UTC.
+    names = {session.value("SELECT @@system_time_zone"), source.global_values.get("system_time_zone")} - {None}
+    return not ("UTC" in names and len(names) > 1) and _has_offset_of(session, source, at)
+
+
 def change(session: DbaSession, wanted: Mapping[str, str], *, persist: bool = False) -> None:
     """Change the settings that have other values. With `persist`, permanently if the server can."""
     variables = session.variables()
@@ -195,11 +202,15 @@ def _fixed_problems(
         yield f"treats the case of table names differently. Initialize a server with lower_case_table_names={names}"
     if values.get("partial_revokes") and variables.get("partial_revokes") == "OFF":
         yield "would ignore the source's partial revokes. Run SET PERSIST partial_revokes = ON on it"
-    if values.get("time_zone") == "SYSTEM" and values.get("binlog_format", "ROW") != "ROW":
-        offset = "TIMESTAMPDIFF(SECOND, CONVERT_TZ({0}, 'SYSTEM', '+00:00'), {0})"
-        times = f"{offset.format('NOW()')}, {offset.format(f'FROM_UNIXTIME({at})')}"
-        if session.value(f"SELECT {source.utc_offset} IN ({times})") != "1":
-            yield (
-                f"has the system time zone {variables['system_time_zone']}, so replayed statements would store other "
-                f"times than on the source, which has {values.get('system_time_zone')}. Restart it with that zone in TZ"
-            )
+    logs_statements = values.get("time_zone") == "SYSTEM" and values.get("binlog_format", "ROW") != "ROW"
+    if logs_statements and not _has_offset_of(session, source, at):
+        yield (
+            f"has the system time zone {variables['system_time_zone']}, so replayed statements would store other "
+            f"times than on the source, which has {values.get('system_time_zone')}. Restart it with that zone in TZ"
+        )
+
+
+def _has_offset_of(session: DbaSession, source: SourceVariables, at: int) -> bool:
+    offset = "TIMESTAMPDIFF(SECOND, CONVERT_TZ({0}, 'SYSTEM', '+00:00'), {0})"
+    times = f"{offset.format('NOW()')}, {offset.format(f'FROM_UNIXTIME({at})')}"
+    return session.value(f"SELECT {source.utc_offset} IN ({times})") == "1"

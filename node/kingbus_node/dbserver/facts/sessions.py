@@ -52,3 +52,17 @@ def read_registered_replicas(server: Queries) -> tuple[ServerIdentity, ...]:
         ServerIdentity(int(row["server_id"] or 0), (row.get("replica_uuid") or row.get("slave_uuid") or "").lower())
         for row in rows
     )
+
+
+def read_application_users(server: Queries) -> list[str]:
+    """Return the users of the other sessions that seem to work with the data: those in a database other than the
+    server's own, and those of other accounts without PROCESS, which monitoring has. The account needs PROCESS.
+    """
+    monitors = server.query("SELECT GRANTEE FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE = 'PROCESS'")
+    harmless = {str(account).rpartition("@")[0][1:-1] for (account,) in monitors}
+    harmless |= {"event_scheduler", "unauthenticated user", server.value("SELECT USER()").rpartition("@")[0]}
+    rows = server.query(
+        "SELECT USER, DB NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') "
+        "FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() AND USER <> 'system user'"
+    )
+    return sorted({str(user) for user, uses_data in rows if uses_data == "1" or user not in harmless})

@@ -78,6 +78,7 @@ from kingbus_node.serve.dump.rewriting import Rewriting
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
+from kingbus_node.serve.dump.system_zone import replace_system_zone
 from kingbus_node.serve.sql.logview import CLUSTERS, cluster_chain
 from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
@@ -116,6 +117,7 @@ class DumpSettings:
     large_block_bytes: the same while few dumps catch up. It fits a 4 MiB entry, which in pieces is read twice.
     late_timeout: seconds to wait for a missing position or GTID, as a replica from another node may be slightly ahead.
     finite: the log will never grow, as in a restore. A server that is ahead of it or wrote part of it is refused.
+    system_zone: in a restore, the UTC offset that statements get in place of the time zone SYSTEM.
     """
 
     server_id: int
@@ -123,6 +125,7 @@ class DumpSettings:
     large_block_bytes: int = 4400 * 1024
     late_timeout: float = 2.0
     finite: bool = False
+    system_zone: str | None = None
 
 
 def run_dump(
@@ -566,6 +569,11 @@ class _Stream:
             self._send_format(view.event(0), mid_file=False)
         elif not block.payload_start and block.position != self._position:
             self._skip_to(block.position)
+        if (zone := self._settings.system_zone) is not None and not replace_system_zone(view, zone):
+            self._flush()
+            raise self._at.fatal_error(
+                "a statement is too long to be given the source's time zone. Restart the server with that zone in TZ"
+            )
         plan = None if self._filter is None else self._filter.plan(view)
         if self._filter is not None and self._filter.done:
             self._filter = None

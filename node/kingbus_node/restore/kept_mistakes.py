@@ -1,0 +1,266 @@
+"""Finds the rows in which a transaction that was left out has an effect all the same.
+
+A row event has the values that the row had on the source, often of all its columns. So a later UPDATE of a row that the
+skipped transaction had changed writes the skipped values too. Other dependencies need no search: the replay stops at a
+change to a row that is missing, and at an insert of a key that exists, and it runs logged statements anew.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, changed_tables
+from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.rows import ROW_EVENTS, Cell, Row, read_rows
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap, mapped_name
+from kingbus_node.binlog.table_names import ChangeKind, TableName
+from kingbus_node.binlog.tokens import Tokens
+from kingbus_node.binlog.values import decode_row
+from kingbus_node.binlog.walk import Chunks, LoggedEvent, walk_events
+from kingbus_node.dbserver.facts.tables import TableDefinition
+
+SHOWN: Final = 20  # rows, and tables
+_VALUE_BYTES: Final = 1 << 16  # of a value that are read; a longer one counts as changed whenever it is written
+_KEY_CHARACTERS: Final = 200
+_EVENTS: Final = frozenset((*STATEMENT_EVENTS, EventType.TABLE_MAP, *ROW_EVENTS))
+
+_Image = Mapping[int, Cell]
+
+
+class KeptRow(NamedTuple):
+    table: TableName
+    key: str  # such as "id = 7"
+    gtid: str  # of the first later transaction that wrote the skipped values
+
+
+@dataclass(frozen=True, slots=True)
+class KeptMistakes:
+    """The result of the search. It is false if leaving out the transactions has undone them."""
+
+    counts: Mapping[TableName, int]  # of such rows
+    rows: Sequence[KeptRow]  # the first `SHOWN`
+    unknown: Mapping[TableName, str]  # the tables whose rows cannot be told, each with a later GTID that changed it
+
+    def __bool__(self) -> bool:
+        return bool(self.counts or self.unknown)
+
+
+@dataclass(slots=True)
+class _Table:
+    """A table that a skipped transaction has changed."""
+
+    number: int
+    definition: TableDefinition | None  # on the server, at the target
+    types: tuple[int, ...] | None = None  # of the columns in the skipped row events
+    is_traced: bool = True  # the keys of all its changed rows are known
+    is_altered: bool = False  # by a skipped statement
+    key: Sequence[int] = field(default_factory=list)
+
+
+def find_kept_mistakes(
+    events: Chunks, skipped: Collection[str], read_table: Callable[[TableName], TableDefinition | None]
+) -> KeptMistakes:
+    """Search the events from the first of the `skipped` GTIDs to the target. Raises BinlogError and sqlite3.Error."""
+    # A mistake can have millions of rows. A database without a name moves to a temporary file as it grows.
+    with closing(sqlite3.connect("")) as rows:
+        search = _Search(rows, skipped, read_table)
+        for event in walk_events(events, _EVENTS):
+            search.take(event)
+        return search.result()
+
+
+class _Search:
+    def __init__(
+        self,
+        rows: sqlite3.Connection,
+        skipped: Collection[str],
+        read_table: Callable[[TableName], TableDefinition | None],
+    ) -> None:
+        self._rows, self._skipped, self._read_table = rows, skipped, read_table
+        self._tables: dict[TableName, _Table] = {}
+        self._any_table = False  # a skipped statement does not tell which tables it changes
+        self._unknown: dict[TableName, str] = {}
+        self._maps: dict[bytes, bytes] = {}  # the definitions in the current transaction, by table id
+        self._transaction: object = None
+        # For each changed row: the changed columns, a digest of their earlier values if the log has those, and once a
+        # later transaction has written them, its GTID and the row's key as text.
+        rows.execute("CREATE TABLE changed (tab, key, columns, earlier, gtid, shown, PRIMARY KEY (tab, key))")
+
+    def take(self, event: LoggedEvent) -> None:
+        if event.transaction is not self._transaction:
+            self._transaction = event.transaction
+            self._maps.clear()
+        if event.type == EventType.TABLE_MAP:
+            self._maps[event.head[TABLE_ID]] = b"".join(event.reader.rest())[DEFINITION_AT:]
+        elif event.type not in ROW_EVENTS:
+            self._take_statement(Statement.read(event.reader), event.transaction.gtid)
+        elif (definition := self._maps.get(event.head[TABLE_ID])) is not None:
+            name = mapped_name(definition)
+            if event.transaction.gtid in self._skipped:
+                self._take_skipped_rows(TableMap.parse(definition, event.transaction.flavor), event)
+            elif name in self._tables:
+                self._take_later_rows(TableMap.parse(definition, event.transaction.flavor), event)
+            elif self._any_table and ROW_EVENTS[event.type] is ChangeKind.UPDATE:
+                self._unknown.setdefault(name, event.transaction.gtid)
+
+    def result(self) -> KeptMistakes:
+        names = {table.number: name for name, table in self._tables.items()}
+        kept = "FROM changed WHERE gtid IS NOT NULL"
+        counts = self._rows.execute(f"SELECT tab, COUNT(*) {kept} GROUP BY tab")
+        rows = self._rows.execute(f"SELECT tab, shown, gtid {kept} ORDER BY tab, rowid LIMIT {SHOWN}")
+        return KeptMistakes(
+            {names[number]: count for number, count in counts},
+            [KeptRow(names[number], key, gtid) for number, key, gtid in rows],
+            self._unknown,
+        )
+
+    def _table(self, name: TableName) -> _Table:
+        if name not in self._tables:
+            self._tables[name] = _Table(len(self._tables), self._read_table(name))
+        return self._tables[name]
+
+    def _take_statement(self, statement: Statement, gtid: str) -> None:
+        if gtid not in self._skipped and not self._tables:
+            return
+        changes = changed_tables(statement)
+        tokens = Tokens(statement.text, None, statement.sql_mode, truncated=False)
+        verb = tokens.advance()
+        if gtid in self._skipped:
+            for name, kinds in changes:
+                if name.table is None:
+                    self._any_table |= ChangeKind.UPDATE in kinds
+                elif ChangeKind.UPDATE in kinds:
+                    self._table(name).is_traced = False
+                elif verb == "ALTER":
+                    self._table(name).is_altered = True
+        elif touched := [name for name, _ in changes if name in self._tables]:
+            if verb == "TRUNCATE" or (verb == "DROP" and tokens.token == "TABLE"):
+                for name in touched:
+                    self._rows.execute("DELETE FROM changed WHERE tab = ?", (self._tables[name].number,))
+                    self._tables[name].is_traced = True
+                    self._unknown.pop(name, None)
+            elif verb in ("RENAME", "ALTER") and len(changes) > 1:  # its rows may now be under any of these names
+                for name, _ in changes:
+                    self._table(name).is_traced = False
+
+    def _take_skipped_rows(self, mapped: TableMap, event: LoggedEvent) -> None:
+        if ROW_EVENTS[event.type] is ChangeKind.DELETE:
+            return
+        table = self._table(mapped.name)
+        if table.types is None:
+            table.types, table.key = _types(mapped), _key_columns(table.definition, len(mapped.columns))
+        # The replay would stop at a change to a row that was not inserted, unless it finds an equal row instead.
+        if ROW_EVENTS[event.type] is ChangeKind.INSERT and _has_key(table.definition):
+            return
+        if table.types != _types(mapped):
+            table.is_traced = False
+        for row in read_rows(mapped, event.reader, _VALUE_BYTES) if table.is_traced else ():
+            before, after = _images(row)
+            old_key, key = _digest(before, table.key), _digest({**before, **after}, table.key)
+            if key is None:
+                table.is_traced = False
+                return
+            columns = {column for column, cell in after.items() if not _is_same(cell, before.get(column))}
+            earlier, gtid, shown = _digest(before, sorted(columns)), None, None
+            if found := self._pop(table, old_key) if before else None:  # another skipped change of this row
+                columns.update(json.loads(found[0]))
+                earlier, gtid, shown = None, found[2], found[3]
+            self._put(table, key, json.dumps(sorted(columns)), earlier, gtid, shown)
+
+    def _take_later_rows(self, mapped: TableMap, event: LoggedEvent) -> None:
+        table, kind, gtid = self._tables[mapped.name], ROW_EVENTS[event.type], event.transaction.gtid
+        if table.is_altered and kind is not ChangeKind.DELETE and not _fits(mapped, table.definition):
+            self._unknown.setdefault(mapped.name, gtid)  # a replica assigns values by their position
+        if kind is ChangeKind.INSERT:
+            return
+        if not table.is_traced or table.types not in (None, _types(mapped)):
+            if kind is ChangeKind.UPDATE:
+                self._unknown.setdefault(mapped.name, gtid)
+            return
+        for row in read_rows(mapped, event.reader, _VALUE_BYTES) if table.types else ():
+            before, after = _images(row)
+            old_key = _digest(before, table.key)
+            if old_key is None and after:
+                self._unknown.setdefault(mapped.name, gtid)
+            found = self._pop(table, old_key)
+            if found is None or not after:  # a deleted row keeps nothing
+                continue
+            columns, earlier, first, shown = found
+            changed, now = json.loads(columns), {**before, **after}
+            if earlier is not None and _digest(after, changed) == earlier:
+                continue  # somebody has put the earlier values back
+            if first is not None or not after.keys().isdisjoint(changed):
+                first, shown = first or gtid, _describe_key(mapped, table, now)
+            self._put(table, _digest(now, table.key), columns, earlier, first, shown)
+
+    def _pop(self, table: _Table, key: bytes | None) -> tuple[str, bytes | None, str | None, str | None] | None:
+        where, values = "FROM changed WHERE tab = ? AND key = ?", (table.number, key)
+        found = self._rows.execute(f"SELECT columns, earlier, gtid, shown {where}", values).fetchone()
+        if found is None:
+            return None
+        self._rows.execute(f"DELETE {where}", values)
+        return found[0], found[1], found[2], found[3]
+
+    def _put(self, table: _Table, *values: bytes | str | None) -> None:
+        self._rows.execute("REPLACE INTO changed VALUES (?, ?, ?, ?, ?, ?)", (table.number, *values))
+
+
+def _types(mapped: TableMap) -> tuple[int, ...]:
+    return tuple(column.type for column in mapped.columns)
+
+
+def _fits(mapped: TableMap, definition: TableDefinition | None) -> bool:
+    return definition is None or len(definition.columns) == len(mapped.columns)
+
+
+def _has_key(definition: TableDefinition | None) -> bool:
+    return definition is not None and any(index.finds_rows for index in definition.unique_indexes)
+
+
+def _key_columns(definition: TableDefinition | None, width: int) -> list[int]:
+    """Return the positions of the columns that identify a row: those of a unique key, or else all."""
+    if definition is not None:
+        names = [column.name.lower() for column in definition.columns[:width]]
+        for index in definition.unique_indexes:
+            if index.finds_rows and set(index.columns) <= set(names):
+                return [names.index(name) for name in index.columns]
+    return list(range(width))
+
+
+def _images(row: Row) -> tuple[_Image, _Image]:
+    return {cell.column: cell for cell in row.before or ()}, {cell.column: cell for cell in row.after or ()}
+
+
+def _is_same(cell: Cell, other: Cell | None) -> bool:
+    return cell == other and cell.size <= _VALUE_BYTES
+
+
+def _digest(image: _Image, columns: Iterable[int]) -> bytes | None:
+    """Return a digest of the values of these columns; None if the image lacks one."""
+    try:
+        return hashlib.blake2b(repr([tuple(image[column]) for column in columns]).encode(), digest_size=16).digest()
+    except KeyError:
+        return None
+
+
+def _describe_key(mapped: TableMap, table: _Table, image: _Image) -> str:
+    known = () if table.definition is None else table.definition.columns
+    parts = []
+    for number in table.key:
+        cell, column = image[number], known[number] if number < len(known) else None
+        try:
+            value = next(iter(dict(decode_row(mapped, Row(None, [cell]))["values"]).values()))  # type: ignore[arg-type]
+        except BinlogError:
+            value = (cell.data or b"").hex()
+        if isinstance(value, int) and value < 0 and column is not None and column.unsigned:
+            value += 1 << 8 * cell.size  # the binlog may not say that it is unsigned
+        parts.append(f"{column.name if column else f'@{number + 1}'} = {json.dumps(value, ensure_ascii=False)}")
+    text = ", ".join(parts)
+    return text if len(text) <= _KEY_CHARACTERS else f"{text[:_KEY_CHARACTERS]}…"
