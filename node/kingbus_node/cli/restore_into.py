@@ -13,7 +13,7 @@ import click
 from kingbus_node.cli import output
 from kingbus_node.cli.provision import Progress
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.restore.caveats import list_some
@@ -27,12 +27,6 @@ from kingbus_node.util.allocator import free_large_buffers
 
 AGAIN: Final = "Run the same command again to continue; once a backup is loaded, it needs the source's login"
 _MAX_ARCHIVE_WAIT: Final = 120.0
-
-
-class MistakeKeptError(click.ClickException):
-    """A restore that is complete, but in which ``--skip-gtid`` has not undone its transaction."""
-
-    exit_code = 3
 
 
 def await_target(find: Callable[[], Restore], target: RestoreTarget, interval: float, observer: Progress) -> Restore:
@@ -104,10 +98,11 @@ def run(
         for line in _describe_kept(kept):
             click.echo(output.printable(line))
         if not request.accept_differences:
-            raise MistakeKeptError(
+            raise OperationError(
                 f"the restore of {session.address} is complete, but those rows may still have the values that were to "
                 "be left out. Correct them from a second restore with --before-gtid, or accept them with "
-                "--accept-differences. See docs/restore.md#leave-one-transaction-out"
+                "--accept-differences. See docs/restore.md#leave-one-transaction-out",
+                Reason.DIFFERS,
             )
 
 

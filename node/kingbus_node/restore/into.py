@@ -132,7 +132,14 @@ class RestoreInto:
         assert plan.client is not None
         self._channel.remove()
         self._session.run(FORGET_SKIPPED)
-        replace_data(self._session, plan.client, plan.dump, lambda: plan.start.position, record)
+        replace_data(
+            self._session,
+            plan.client,
+            plan.dump,
+            lambda: plan.start.position,
+            record,
+            accept_differences=plan.request.accept_differences,
+        )
         if isinstance(plan.dump, PartialDump):
             set_mark(self._session, Mark.DIFFERS)
 

@@ -92,12 +92,12 @@ def test_restore_keeps_the_sources_times_and_names_what_it_cannot_make_equal(tok
     assert "binlog_ignore_db=stats" in done.stdout
     assert "AUTO_INCREMENT column to app.link." in done.stdout
 
-    assert done.returncode == 3, done.stderr
+    assert (done.returncode, "is complete" in done.stderr) == (1, True), done.stderr
     assert server.sql("SELECT price FROM app.item") == [(100,), (0,)]
     named = [f"  app.item where id = 2, by {tokyo.sale}"]
     assert [line for line in done.stdout.splitlines() if "app.item" in line] == named
     assert server.sql("SHOW DATABASES LIKE 'kingbus%'") == []
-    assert tokyo.cli(server, "--skip-gtid", tokyo.mistake, check=False).returncode == 3
+    assert tokyo.cli(server, "--skip-gtid", tokyo.mistake, check=False).returncode == 1
     assert named[0] in tokyo.cli(server, "--skip-gtid", tokyo.mistake, "--accept-differences").stdout
 
 
