@@ -225,12 +225,18 @@ class Dialect:
         return not (self.is_mariadb or self._mysql_since(8))
 
     @property
-    def can_cast_to_float(self) -> bool:
-        return self.is_mariadb or self._mysql_since(8)
+    def has_json_table(self) -> bool:
+        """Whether JSON_TABLE can list the values in a document of the binary JSON type."""
+        return self._mysql_since(8)
+
+    @property
+    def loads_in_bulk(self) -> bool:
+        """Whether one transaction fills an empty InnoDB table faster, by sorting its rows."""
+        return self._mariadb_since(11, 8)
 
     @property
     def has_column_statistics(self) -> bool:
-        """Whether it has the histograms that mysqldump 8 asks for."""
+        """Whether it has histograms in information_schema.COLUMN_STATISTICS."""
         return self._mysql_since(8)
 
     @property
@@ -479,10 +485,6 @@ class Dialect:
     @property
     def client_programs(self) -> tuple[str, ...]:
         return ("mariadb", "mysql") if self.is_mariadb else ("mysql",)
-
-    @property
-    def dump_programs(self) -> tuple[str, ...]:
-        return ("mariadb-dump", "mysqldump") if self.is_mariadb else ("mysqldump",)
 
     @property
     def binlog_program(self) -> str:

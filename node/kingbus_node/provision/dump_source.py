@@ -9,15 +9,17 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.queries import Queries
-from kingbus_node.provision.floats import SKIPPED_SCHEMAS, read_float_tables
+from kingbus_node.provision.marking import refuse_if_marked
 from kingbus_node.util.addresses import Address
 
+_SKIPPED_SCHEMAS: Final = f"{SYSTEM_SCHEMAS_SQL}, 'ndbinfo'"
 _DDL_COUNTER: Final = re.compile(
     r"Com_((alter|rename)_(table|db|sequence)|(create|alter|drop)_(index|view|trigger|procedure|function|event|package.*))"
 )
@@ -25,8 +27,6 @@ _DDL_COUNTER: Final = re.compile(
 _GRANT_TABLES: Final = (
     "'global_priv', 'user', 'db', 'tables_priv', 'columns_priv', 'procs_priv', 'proxies_priv', 'roles_mapping'"
 )
-_MAY_HAVE_EMOJI: Final = "DATA_TYPE IN ('enum', 'set') AND CHARACTER_SET_NAME = 'utf8mb4' AND COLUMN_TYPE LIKE '%?%'"
-"""Servers print definitions in utf8mb3, so a real question mark cannot be told from a lost character."""
 _NOT_COPIED_OR_TRANSACTIONAL: Final = frozenset({"InnoDB", "ROCKSDB", "BLACKHOLE", "FEDERATED", "MRG_MyISAM"})
 
 
@@ -34,6 +34,7 @@ def check_copyable(server: Queries, address: Address, *, by_position: bool) -> N
     """Raise OperationError if the server's GTIDs, or `by_position` its binlog position, do not say what data it has.
     Raises ServerError.
     """
+    refuse_if_marked(server, address)
     if server.dialect.has_gtid_mode and not by_position and (mode := read_variable(server, "gtid_mode")) != "ON":
         raise OperationError(f"{address} has gtid_mode={mode}, so a copy of it has no position. Use another server")
     if filters := sorted({name for channel in read_channels(server) for name in channel.filters}):
@@ -52,35 +53,6 @@ def read_data_position(server: Queries) -> ExecutedSet:
     return gtids.data_position(is_replica=bool(gtids.applied and read_channels(server)))
 
 
-def inexact_column_warnings(server: Queries, *, foreign: bool = False) -> list[str]:
-    """Return a warning for each kind of column that the server has and a dump changes. A `foreign` dump is one that
-    Kingbus did not take. Raises ServerError.
-    """
-    rounded = [table for table in read_float_tables(server) if foreign or not table.key]
-    enums = server.query(
-        "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS "
-        f"WHERE {_MAY_HAVE_EMOJI} AND TABLE_SCHEMA NOT IN ({SKIPPED_SCHEMAS}) ORDER BY 1"
-    )
-    losses = {
-        "rounds these FLOAT columns to six digits": [f"{t.schema}.{t.name}.{c}" for t in rounded for c in t.floats],
-        "loses ENUM and SET values with four-byte characters such as emoji, which these columns may have": [
-            str(name) for (name,) in enums
-        ],
-    }
-    return [
-        f"A dump {loss}: {columns[0]}{f' and {len(columns) - 1} more' if columns[1:] else ''}. To keep every bit, use "
-        "a physical tool with `kingbus backup create --command`."
-        for loss, columns in losses.items()
-        if columns
-    ]
-
-
-def schemas_with_triggers(server: Queries) -> list[str]:
-    """Return the databases, other than the server's own, that have a trigger. Raises ServerError."""
-    query = f"SELECT TRIGGER_SCHEMA FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA NOT IN ({SKIPPED_SCHEMAS})"
-    return sorted({str(name) for (name,) in server.query(query)})
-
-
 def read_unversioned(server: Queries) -> Mapping[str, object]:
     """Return values that change with anything that a transaction's snapshot does not cover: definitions, and tables
     outside InnoDB. Each key describes its change. Raises ServerError.
@@ -96,7 +68,7 @@ def read_unversioned(server: Queries) -> Mapping[str, object]:
     tables = server.query(
         "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE, CREATE_TIME, IF(ENGINE = 'MyISAM', UPDATE_TIME, NULL), TABLE_TYPE "
         "FROM information_schema.TABLES WHERE TABLE_TYPE NOT IN ('VIEW', 'SYSTEM VIEW') AND "
-        f"(TABLE_SCHEMA NOT IN ({SKIPPED_SCHEMAS}) OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME IN ({_GRANT_TABLES}))"
+        f"(TABLE_SCHEMA NOT IN ({_SKIPPED_SCHEMAS}) OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME IN ({_GRANT_TABLES}))"
     )
     for schema, table, engine, created, updated, kind in tables:
         found[f"the table {schema}.{table} was created or dropped"] = created

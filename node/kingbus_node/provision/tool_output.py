@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import selectors
 import signal
 import subprocess
 import time
@@ -16,7 +15,6 @@ from kingbus_node.dbserver.dba.errors import OperationError
 
 _PIPE_BYTES: Final = 1 << 20  # the most that Linux allows by default; the tool then rarely waits for its reader
 _PAUSE: Final = 0.002  # seconds; a tool would have to write 500 MB/s to fill the pipe meanwhile
-_MAX_HEAD: Final = 8 << 20
 
 
 class ToolOutput:
@@ -29,7 +27,6 @@ class ToolOutput:
         self._process = process
         self._group = group
         self._pipe = process.stdout
-        self._head = b""
         self._pause = 0.0
         with contextlib.suppress(OSError):
             fcntl.fcntl(self._pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
@@ -49,22 +46,6 @@ class ToolOutput:
         self._process.wait()
         self._pipe.close()
 
-    def peek(self, marker: bytes, seconds: float) -> bytes:
-        """Return the output up to at least `marker`, without consuming it. Raises OperationError."""
-        deadline = time.monotonic() + seconds
-        with selectors.DefaultSelector() as selector:
-            selector.register(self._pipe, selectors.EVENT_READ)
-            while marker not in self._head:
-                if not selector.select(deadline - time.monotonic()):
-                    raise OperationError(f"{self._name} did not begin its work within {seconds:.0f} s. Try again")
-                data = os.read(self._pipe.fileno(), _PIPE_BYTES)
-                if not data:
-                    self._check_exit()
-                if not data or len(self._head) > _MAX_HEAD:
-                    raise OperationError(f"{self._name} wrote no dump. Is it the server's own program?")
-                self._head += data
-        return self._head
-
     def chunks(self, size: int) -> Iterator[bytes]:
         """Yield the output in chunks of `size` bytes, and a shorter last one. Raises OperationError at the end if the
         tool failed.
@@ -76,8 +57,7 @@ class ToolOutput:
 
     def _fill(self, buffer: memoryview) -> int:
         """Read until `buffer` is full or the output ends, and return the number of bytes."""
-        filled = min(len(self._head), len(buffer))
-        buffer[:filled], self._head = self._head[:filled], self._head[filled:]
+        filled = 0
         while filled < len(buffer) and (got := os.readv(self._pipe.fileno(), [buffer[filled:]])):
             filled += got
             if got < _PIPE_BYTES // 2 and filled < len(buffer):

@@ -1,4 +1,4 @@
-"""`kingbus backup create` with real servers and their tools: a backup matches its GTIDs, or it does not exist."""
+"""`kingbus backup create` with real servers: a backup matches its GTIDs, or it does not exist."""
 
 from __future__ import annotations
 
@@ -53,9 +53,8 @@ class Site:
         archive = store.settings(url=f"s3://binlogs/backups-{release}", encryption={"key_file": str(key)})
         self.config = self.directory / "kingbus.yaml"
         self.config.write_text(yaml.safe_dump({"archive": archive}))
-        # These would make a partial dump, if the tool read them.
         self.login = self.directory / "my.cnf"
-        self.login.write_text("[client]\nuser=root\n[mysqldump]\nforce\nno-data\nignore-table=shop.counted\n")
+        self.login.write_text("[client]\nuser=root\n")
         self.node = pool.node(self.source, {"archive": archive})
         wait_gtids_archived(self.source, self.node)
 
@@ -153,20 +152,16 @@ def test_dump_under_load_has_exactly_its_gtids(site: Site) -> None:
 
 
 @EVERY_RELEASE
-def test_dump_has_programs_accounts_and_big_rows(site: Site) -> None:
+def test_dump_has_programs_and_accounts(site: Site) -> None:
     site.source.sql(
         "CREATE PROCEDURE shop.a_procedure() DO 1",
         "CREATE EVENT shop.an_event ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1",
         "CREATE TRIGGER shop.a_trigger BEFORE INSERT ON shop.scratch FOR EACH ROW SET @a = 1",
         "CREATE USER an_account",
-        "INSERT INTO shop.scratch (data) VALUES (REPEAT(0xFF, 26000000))",  # beyond the tools' max_allowed_packet
     )
-    try:
-        dump = site.fetch(site.created())
-    finally:
-        site.source.sql("TRUNCATE shop.scratch")
-    for expected in (b"a_procedure", b"an_event", b"a_trigger", b"an_account", b"0x" + b"FF" * 26_000_000 + b")"):
-        assert dump.count(expected), expected[:20]
+    dump = site.fetch(site.created())
+    for expected in (b"a_procedure", b"an_event", b"a_trigger", b"an_account"):
+        assert expected in dump
 
 
 @EVERY_RELEASE
@@ -180,7 +175,7 @@ def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
     }.items():
         with site.dump() as dump:
             chunks = dump.chunks(1 << 30)
-            next(chunks)  # all of it, so that the tool itself cannot notice
+            next(chunks)  # all of it, so that reading it cannot fail
             site.source.sql(statement)
             with pytest.raises(OperationError, match=reason):
                 next(chunks)
@@ -221,18 +216,9 @@ def test_documented_privileges_suffice_and_fewer_are_refused(site: Site, tmp_pat
     assert b"its body" in site.fetch(site.created())
 
 
-@pytest.mark.parametrize("site", [SOURCE[Flavor.MYSQL]], indirect=True)
-def test_tool_of_other_flavor_is_refused(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "mysqldump").symlink_to(ensure(SOURCE[Flavor.MARIADB]).dump)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    assert "is from mariadb" in site.refusal()
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("site", ["mysql-5.7", "mysql-8.0"], indirect=True)
-@pytest.mark.parametrize("tool", ["mysql-8.0", "mysql-8.4"])
-def test_newer_tool_dumps_older_server_and_logs_nothing(site: Site, tool: str, monkeypatch) -> None:
-    monkeypatch.setenv("PATH", str(ensure(tool).dump.parent), prepend=os.pathsep)
+@EVERY_RELEASE
+def test_dump_needs_no_program_and_logs_nothing(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
     before = executed_gtids(site.source)
     assert site.created()["gtids_after"] == before == executed_gtids(site.source)
 

@@ -35,6 +35,7 @@ from kingbus_node.config.schema import SourceSettings, SourceTls
 from kingbus_node.dbserver.client.auth_plugins import CachingSha2, NotCachedError, Parsec, Sha256
 from kingbus_node.dbserver.client.compression import FLAGS, LEVEL, CompressedStream, choose_algorithm
 from kingbus_node.dbserver.client.link import DumpSocket
+from kingbus_node.dbserver.client.raw_result import RawResult
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Refused, ServerError, Stopped
 from kingbus_node.dbserver.queries import Queries, Row
@@ -57,6 +58,7 @@ MAX_REPLY: Final = 32 << 20
 PACKET_COST: Final = 256
 """Bytes that each packet counts toward `MAX_REPLY` on top of its length: its minimum memory overhead."""
 
+_RAW_READ: Final = 120 << 10  # bytes; the allocator would map fresh memory for each larger read
 _ER_WRONG_COMPRESSION_ALGORITHM: Final = 3922
 _NAME_MISMATCH: Final = (62, 64)
 """X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH."""
@@ -274,11 +276,6 @@ class _Client(Connection):
     def reset_reply_limits(self) -> None:
         self._left, self._deadline = MAX_REPLY, time.monotonic() + (self._read_timeout or QUERY_TIMEOUT)
 
-    def abandon_result(self) -> None:
-        """Keep PyMySQL from reading the rest of an unbuffered result when its cursor closes."""
-        if result := self._result:  # type: ignore[attr-defined]
-            result.unbuffered_active = False
-
     def _read_bytes(self, count: int) -> bytes:
         """Read part of a reply, within the size and time limits. PyMySQL alone would buffer an endless reply."""
         self._left -= count + PACKET_COST // 2  # PyMySQL reads twice per packet: header and payload
@@ -307,6 +304,17 @@ class _Client(Connection):
             raise pymysql.err.OperationalError(
                 CR.CR_SERVER_LOST, f"Lost connection to MySQL server during query ({error})"
             ) from error
+
+    def send_query(self, sql: bytes) -> None:
+        self._execute_command(COMMAND.COM_QUERY, sql)  # type: ignore[attr-defined]
+
+    def receive(self) -> bytes:
+        """Wait for more of a reply that the caller parses. The timeout applies to each call."""
+        self.reset_reply_limits()
+        if data := self._read_some(_RAW_READ):
+            return data
+        self._force_close()  # type: ignore[attr-defined]
+        raise pymysql.err.OperationalError(CR.CR_SERVER_LOST, "Lost connection to MySQL server during query")
 
     def execute(self, command: bytes) -> None:
         self._execute_command(command[0], command[1:])  # type: ignore[attr-defined]
@@ -460,18 +468,20 @@ class ServerConnection(Queries):
             self._client.use_unicode = True
         return [dict(zip(names, map(_decode, row), strict=True)) for row in rows]
 
-    def stream(self, sql: str) -> Iterator[Row]:
-        """Run a query like `query`, and yield its rows as they arrive. The limits on a reply apply to each row.
-        A caller that stops early must close the connection.
-        """
-        with self._cursor(pymysql.cursors.SSCursor) as cursor:
-            cursor.execute(sql)
+    def query_raw(self, sql: bytes) -> RawResult:
+        """Run a statement whose result may have any size. A caller that stops early must close the connection."""
+
+        def receive() -> bytes:
             try:
-                for row in cursor:
-                    yield _as_text(row)
-                    self._client.reset_reply_limits()
-            finally:
-                self._client.abandon_result()
+                return self._client.receive()
+            except pymysql.err.MySQLError as error:
+                raise _translate_error(error, "a statement failed") from error
+
+        try:
+            self._client.send_query(sql)
+        except pymysql.err.MySQLError as error:
+            raise _translate_error(error, "a statement failed") from error
+        return RawResult(receive)
 
     def enable_multi_statements(self) -> None:
         """Enable multiple statements per query (COM_SET_OPTION), which `run` needs."""
@@ -494,9 +504,9 @@ class ServerConnection(Queries):
         return names, rows
 
     @contextlib.contextmanager
-    def _cursor(self, kind: type[pymysql.cursors.Cursor] = pymysql.cursors.Cursor) -> Iterator[pymysql.cursors.Cursor]:
+    def _cursor(self) -> Iterator[pymysql.cursors.Cursor]:
         try:
-            with self._client.cursor(kind) as cursor:
+            with self._client.cursor() as cursor:
                 yield cursor
         except pymysql.err.MySQLError as error:
             translated = _translate_error(error, "a statement failed")

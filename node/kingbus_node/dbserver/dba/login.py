@@ -111,8 +111,21 @@ class Login:
         )
 
     def connect(self, address: Address) -> ServerConnection:
-        """Log in over TCP. Raises Refused, with the server's error code, or Disconnected."""
-        address = self.route(address)
+        """Log in over TCP, and lift the server's limits on the rows and the time of a query, which are meant for
+        applications. Raises Refused, with the server's error code, QueryError or Disconnected.
+        """
+        connection = self._log_in(self.route(address))
+        try:
+            connection.query(
+                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, "
+                f"{connection.dialect.time_limit_variable} = 0"
+            )
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def _log_in(self, address: Address) -> ServerConnection:
         # Like the mysql client, trust the server as far as the TLS options ask.
         settings = SourceSettings(
             endpoints=(address,), tls=self.tls, public_key_file=self.public_key_file, get_public_key=True

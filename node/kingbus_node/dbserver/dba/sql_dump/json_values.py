@@ -1,0 +1,131 @@
+"""Spells a value of MySQL's JSON type, which has more in it than its text says.
+
+Parsing the text would turn a DECIMAL into a DOUBLE and a date into a string, and would change the last bits of some
+DOUBLEs. A document with such values is written as calls of JSON_OBJECT and JSON_ARRAY instead.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Final
+
+from kingbus_node.dbserver.dba.sql_dump.literals import quote_bytes
+from kingbus_node.dbserver.dialect import Dialect
+
+MAX_REBUILT: Final = 8 << 20
+"""The length of text up to which a document is rebuilt. That takes up to twenty times as much memory."""
+
+_FRAGILE_NUMBER: Final = re.compile(
+    rb"(?:^|[ \[])-?\d+(?:\.\d+0|\.\d+(?<=[\d.]{16})|(?:\.\d+)?e-?\d+|(?<=\d{19}))(?![^],}])"
+)
+"""A number with a trailing zero, an exponent, or more digits than MySQL's parser is sure to get right."""
+_VARBINARY: Final = "base64:type15:"  # SQL has no literal for the other binary types
+_CASTS: Final = {"DATE": b"DATE", "TIME": b"TIME(6)", "DATETIME": b"DATETIME(6)"}
+
+
+@dataclass(slots=True)
+class _Node:
+    """A value in a document. `kind` is its JSON_TYPE, or a guess at it."""
+
+    kind: str
+    text: str = ""
+    children: list[_Node] = field(default_factory=list)
+    keys: list[str] = field(default_factory=list)
+
+
+def types_query(column: str, dialect: Dialect) -> str:
+    """Return an expression that is NULL for most documents whose text says all. Otherwise it lists the types of all
+    values, or is '' if the server cannot.
+    """
+    text = f"CAST({column} AS CHAR)"
+    if not dialect.has_json_table:
+        return f"IF(CAST(CAST(CAST({text} AS JSON) AS CHAR) AS BINARY) <> CAST({text} AS BINARY), '', NULL)"
+    types = (
+        "SELECT GROUP_CONCAT(IFNULL(JSON_TYPE(kingbus_v), 'NULL') ORDER BY kingbus_n) FROM JSON_TABLE("
+        f"JSON_EXTRACT({column}, '$', '$**.*', '$**[*]'), '$[*]' "
+        "COLUMNS (kingbus_n FOR ORDINALITY, kingbus_v JSON PATH '$')) kingbus_values"
+    )
+    # Listing the types takes microseconds for each value, so it is done only if parsing changes the stored size.
+    size = f"JSON_STORAGE_SIZE({column})"
+    return f"IF({size} <= {MAX_REBUILT} AND {size} <> JSON_STORAGE_SIZE({text}), ({types}), NULL)"
+
+
+def rebuild(text: bytes, types: bytes | None) -> bytes | None:
+    """Return an expression for a document; None if its text will do. `types` is the result of `types_query`."""
+    if types is None and not _FRAGILE_NUMBER.search(text):
+        return None
+    try:
+        root = _node(json.loads(text, parse_int=_number, parse_float=_number, object_pairs_hook=_object))
+    except ValueError:  # bytes that are not UTF-8, for which there is no literal
+        return None
+    if types:
+        for node, kind in zip(_in_order_of_types(root), types.decode().split(","), strict=True):
+            node.kind = kind
+    if root.kind in ("OBJECT", "ARRAY"):
+        return _spell(root)
+    return b"JSON_EXTRACT(JSON_ARRAY(%b),'$[0]')" % _spell(root)
+
+
+def _number(text: str) -> _Node:
+    if "e" in text or text == "-0":
+        return _Node("DOUBLE", text)
+    if "." not in text:
+        return _Node("INTEGER" if -(2**63) <= int(text) < 2**64 else "DECIMAL", text)
+    is_shortest = not text.endswith("0") and Decimal(text) == Decimal(repr(float(text)))
+    return _Node("DOUBLE" if is_shortest or text == "-0.0" else "DECIMAL", text)
+
+
+def _object(pairs: list[tuple[str, object]]) -> _Node:
+    return _Node("OBJECT", children=[_node(value) for _, value in pairs], keys=[key for key, _ in pairs])
+
+
+def _node(value: object) -> _Node:
+    if isinstance(value, _Node):
+        return value
+    if isinstance(value, list):
+        return _Node("ARRAY", children=[_node(item) for item in value])
+    if isinstance(value, str):
+        return _Node("STRING", value)
+    return _Node("NULL" if value is None else "BOOLEAN", json.dumps(value))
+
+
+def _in_order_of_types(root: _Node) -> Iterator[_Node]:
+    """Yield the values that the paths ``$``, ``$**.*`` and ``$**[*]`` select, in the server's order."""
+
+    def descend(node: _Node) -> Iterator[_Node]:
+        yield node
+        for child in node.children:
+            yield from descend(child)
+
+    yield root
+    for kind in ("OBJECT", "ARRAY"):
+        for node in descend(root):
+            if node.kind == kind:
+                yield from node.children
+
+
+def _spell(node: _Node) -> bytes:
+    kind, text = node.kind, node.text.encode()
+    if kind == "OBJECT":
+        members = zip(node.keys, node.children, strict=True)
+        return b"JSON_OBJECT(%b)" % b",".join(b"%b,%b" % (quote_bytes(k.encode()), _spell(v)) for k, v in members)
+    if kind == "ARRAY":
+        return b"JSON_ARRAY(%b)" % b",".join(map(_spell, node.children))
+    if kind == "DOUBLE":
+        return text if b"e" in text else text + b"e0"
+    if kind == "DECIMAL":
+        return text if b"." in text else b"CAST(%b AS DECIMAL(%d))" % (text, len(text.lstrip(b"-")))
+    if kind == "UNSIGNED INTEGER":
+        return b"CAST(%b AS UNSIGNED)" % text
+    if kind in ("INTEGER", "BOOLEAN", "NULL"):
+        return text
+    if kind in _CASTS:
+        return b"CAST('%b' AS %b)" % (text, _CASTS[kind])
+    if kind == "BLOB" and node.text.startswith(_VARBINARY):
+        return b"CAST(X'%b' AS BINARY)" % base64.b64decode(text[len(_VARBINARY) :]).hex().encode()
+    return quote_bytes(text)

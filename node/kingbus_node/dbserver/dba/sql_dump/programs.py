@@ -1,0 +1,73 @@
+"""Writes routines, triggers and events, each under the settings that it was created with."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from kingbus_node.dbserver.dba.databases import has_table
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession
+from kingbus_node.dbserver.dialect import quote, quote_name
+
+_SETTINGS: Final = ("sql_mode", "time_zone", "character_set_client", "collation_connection")
+_LIBRARIES: Final = "SELECT LIBRARY_SCHEMA, 'LIBRARY', LIBRARY_NAME FROM information_schema.LIBRARIES"
+_LISTS: Final = (
+    "SELECT ROUTINE_SCHEMA, ROUTINE_TYPE, ROUTINE_NAME FROM information_schema.ROUTINES ORDER BY 1, 2, 3",
+    "SELECT TRIGGER_SCHEMA, 'TRIGGER', TRIGGER_NAME FROM information_schema.TRIGGERS ORDER BY 1, ACTION_ORDER, 3",
+    "SELECT EVENT_SCHEMA, 'EVENT', EVENT_NAME FROM information_schema.EVENTS ORDER BY 1, 3",
+)
+
+
+class Program(NamedTuple):
+    database: str
+    kind: str  # as SHOW CREATE names it
+    name: str
+
+    @property
+    def full_name(self) -> str:
+        return f"{quote_name(self.database)}.{quote_name(self.name)}"
+
+
+def list_programs(session: DumpSession) -> list[Program]:
+    """Return the programs of all databases, in an order in which they can be created. Raises ServerError."""
+    lists = (_LIBRARIES, *_LISTS) if has_table(session, "information_schema.LIBRARIES") else _LISTS
+    return [Program(*row) for query in lists for row in session.texts(query)]
+
+
+def write_program(session: DumpSession, program: Program, database_collation: str) -> Iterator[str]:
+    """Yield the SQL, for a session that uses the program's database. Raises OperationError and ServerError."""
+    is_package = program.kind.startswith("PACKAGE")
+    if is_package:
+        session.query("SET SESSION sql_mode = 'ORACLE'")
+    (shown,) = session.table(f"SHOW CREATE {program.kind} {program.full_name}")
+    if is_package:
+        session.query("SET SESSION sql_mode = ''")
+    text = shown["SQL Original Statement" if program.kind == "TRIGGER" else f"Create {program.kind.title()}"]
+    if not text:
+        raise OperationError(
+            f"the server hides the definition of the {program.kind.lower()} {program.database}.{program.name}. Use an "
+            "account that has SELECT on *.*",
+            Reason.PRIVILEGES,
+        )
+    # Its variables have the collation that the database had when it was created.
+    collation = shown.get("Database Collation") or database_collation
+    alter = f"ALTER DATABASE {quote_name(program.database)} COLLATE "
+    if collation != database_collation:
+        yield f"{alter}{collation};\n"
+    if is_package:
+        yield "SET sql_mode = 'ORACLE';\n"
+    yield f"DROP {program.kind} IF EXISTS {quote_name(program.name)};\n"
+    yield as_created(text, shown)
+    if collation != database_collation:
+        yield f"{alter}{database_collation};\n"
+
+
+def as_created(statement: str, shown: Mapping[str, str | None]) -> str:
+    """Return SQL that runs a statement under the settings in a row of SHOW CREATE."""
+    settings = ", ".join(f"{name} = {quote(shown[name] or '')}" for name in _SETTINGS if name in shown)
+    delimiter = ";;"
+    while delimiter in statement:
+        delimiter += "$"
+    # The delimiter has a line of its own, because the statement may end in a comment.
+    return f"SET {settings};\nDELIMITER {delimiter}\n{statement}\n{delimiter}\nDELIMITER ;\n{LOAD_SETTINGS}"

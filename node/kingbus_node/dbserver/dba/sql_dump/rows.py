@@ -1,0 +1,194 @@
+"""Writes a table's rows as INSERT statements.
+
+The server spells each row as one value, so most rows are only passed on. In place of a value that is too long for that,
+or is JSON, it puts a gap, and sends the value's bytes in a further column.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kingbus_node.dbserver.client.raw_result import RawResult
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.sql_dump import json_values
+from kingbus_node.dbserver.dba.sql_dump.literals import GEOMETRIES, literal, quote_bytes
+from kingbus_node.dbserver.dba.sql_dump.session import UTC, DumpSession, to_bytes
+from kingbus_node.dbserver.dba.sql_dump.tables import Column, Table
+from kingbus_node.dbserver.dba.sql_dump.time_zones import candidate_zones
+from kingbus_node.dbserver.dialect import quote_name
+
+_STATEMENT: Final = 1 << 20  # bytes of rows in one statement, unless it has only one
+_MIN_PACKET: Final = 4 << 20  # the smallest default of max_allowed_packet, that of MySQL 5.7
+_GROWTH: Final = 4  # more than a value grows by as a literal
+_GAP: Final = b"\0"
+_MAX_LENGTHS: Final = {
+    **dict.fromkeys(("text", "blob", "vector"), 1 << 16),
+    **dict.fromkeys(("mediumtext", "mediumblob", "longtext", "longblob", "json", *GEOMETRIES), 1 << 32),
+}
+"""The types whose values do not count toward a row's limit of 64 KiB."""
+_HIDDEN_PERIOD: Final = tuple(Column(name, "timestamp(6)", "", False, True, 0) for name in ("row_start", "row_end"))
+
+
+class RowWriter:
+    """Reads one table in the session's snapshot. Methods raise OperationError and ServerError.
+
+    `count`: the rows written so far. `unmatched`: those whose generated columns no time zone gives their values.
+    """
+
+    def __init__(self, session: DumpSession, table: Table) -> None:
+        self._session, self._table = session, table
+        self.count = self.unmatched = 0
+        columns = [column for column in table.columns if not column.is_generated]
+        self._has_history = table.is_versioned and session.dialect.can_load_history
+        if self._has_history:
+            columns += _period(table)
+        is_plain = tuple(columns) == table.columns and not any(" INVISIBLE" in table.keywords(c) for c in columns)
+        names = "" if is_plain else f" ({', '.join(column.name for column in columns)})"
+        self._insert = to_bytes(f"INSERT INTO {quote_name(table.name)}{names} VALUES (")
+        # Without an index, the rows come in their stored order, and so in the same order each time.
+        self._from = f"FROM {table.full_name}{' FOR SYSTEM_TIME ALL' if self._has_history else ''} USE INDEX ()"
+        large = [column for column in columns if column.kind in _MAX_LENGTHS]
+        self._max_inline = min(session.max_packet, _MIN_PACKET) // (_GROWTH * max(1, len(large)))
+        self._apart = [column for column in large if _MAX_LENGTHS[column.kind] > self._max_inline]
+        literals = ", ',', ".join(map(self._literal_or_gap, columns))
+        self._row = f"CONCAT({literals}, '')" if columns else "''"
+        self._batch: list[bytes] = []
+        self._batch_bytes = 0
+
+    def statements(self, zone_condition: str) -> Iterator[bytes]:
+        """Yield the SQL. For `zone_condition`, see `time_zones`."""
+        if self._has_history:
+            yield b"SET system_versioning_insert_history = 1;\n"
+        yield from self._rows_by_zone(zone_condition) if zone_condition else self._all_rows()
+        if self._has_history:
+            yield b"SET system_versioning_insert_history = 0;\n"
+
+    def _all_rows(self) -> Iterator[bytes]:
+        result = self._select()
+        while True:
+            if rows := result.read_short_rows():
+                yield from self._add(rows)
+            if not result.next_row():
+                break
+            yield from self._read_row(result)
+        yield from self._flush()
+
+    def _rows_by_zone(self, condition: str) -> Iterator[bytes]:
+        session = self._session
+        zones = candidate_zones(session.server_offset)
+        yield self._enter_zone(zones[0])
+        if not session.query(f"SELECT 1 {self._from} WHERE NOT ({condition}) LIMIT 1"):
+            yield from self._all_rows()
+        else:
+            is_written = bytearray(int(session.value(f"SELECT COUNT(*) {self._from}")))
+            for zone in zones:
+                if self.count < len(is_written):
+                    yield self._enter_zone(zone)
+                    yield from self._remaining_rows(condition, is_written)
+            self.unmatched = len(is_written) - self.count
+            if self.unmatched:
+                yield self._enter_zone(zones[0])
+                yield from self._remaining_rows("TRUE", is_written)
+        yield self._enter_zone(UTC)
+
+    def _enter_zone(self, zone: str) -> bytes:
+        self._session.set_time_zone(zone)
+        return f"SET time_zone = '{zone}';\n".encode()
+
+    def _remaining_rows(self, condition: str, is_written: bytearray) -> Iterator[bytes]:
+        """Write the rows that meet the condition and are not marked yet, by their place in the table, and mark them."""
+        result, place = self._select(condition), 0
+        while result.next_row():
+            if place < len(is_written) and not is_written[place] and result.read_value() == b"1":
+                is_written[place] = True
+                yield from self._read_row(result)
+            place += 1
+        yield from self._flush()
+
+    def _select(self, condition: str = "") -> RawResult:
+        values = [f"({condition})", f"IF({condition}, {self._row}, NULL)"] if condition else [self._row]
+        for column in self._apart:
+            if column.kind == "json":
+                values += [json_values.types_query(column.name, self._session.dialect), column.name]
+            else:
+                values.append(f"IF(LENGTH({column.name}) > {self._max_inline}, {column.name}, NULL)")
+        return self._session.start(f"SELECT {', '.join(values)} {self._from}")
+
+    def _literal_or_gap(self, column: Column) -> str:
+        if column.kind == "json":
+            return f"IF({column.name} IS NULL, 'NULL', X'{_GAP.hex()}')"
+        spelled = literal(column, self._session.dialect)
+        if column in self._apart:
+            return f"IF(LENGTH({column.name}) > {self._max_inline}, X'{_GAP.hex()}', {spelled})"
+        return spelled
+
+    def _read_row(self, result: RawResult) -> Iterator[bytes]:
+        """Read a row, and fill its gaps. Long values go into user variables first, so that no statement is long."""
+        row = result.read_value()
+        if row is None:
+            raise OperationError(
+                f"a row of {self._table} is too long for the server's max_allowed_packet of "
+                f"{self._session.max_packet} bytes. Raise that to {_MIN_PACKET}, and try again"
+            )
+        fillings: list[bytes] = []
+        variables: list[bytes] = []
+        for column in self._apart:
+            is_json = column.kind == "json"
+            types = result.read_value() if is_json else None
+            if (length := result.read_length()) is None:
+                continue
+            pieces = result.read_pieces(length)
+            if is_json and length <= json_values.MAX_REBUILT:
+                text = result.read(length)
+                spelled = json_values.rebuild(text, types)
+                if spelled is not None or length <= self._max_inline:
+                    fillings.append(spelled or quote_bytes(text))
+                    continue
+                pieces = (text[start : start + _STATEMENT] for start in range(0, length, _STATEMENT))
+            first = len(variables)
+            yield from _set_variables(pieces, length, variables)
+            joined = b"CONCAT(%b)" % b",".join(variables[first:])
+            fillings.append(b"CONVERT(%b USING utf8mb4)" % joined if is_json else joined)
+        if fillings:
+            row = b"".join(part + filling for part, filling in zip(row.split(_GAP), [*fillings, b""], strict=True))
+        yield from self._add([row])
+        if variables:
+            yield from self._flush()
+            yield b"SET %b;\n" % b", ".join(b"%b = NULL" % name for name in variables)
+
+    def _add(self, rows: Sequence[bytes]) -> Iterator[bytes]:
+        size = sum(map(len, rows)) + len(b"),(") * len(rows)
+        if self._batch_bytes + size > _STATEMENT:
+            yield from self._flush()
+        self._batch += rows
+        self._batch_bytes += size
+        self.count += len(rows)
+
+    def _flush(self) -> Iterator[bytes]:
+        if self._batch:
+            # The client drops a carriage return before a line feed, and no value may look like a line of the dump.
+            values = b"),(".join(self._batch).replace(b"\n", b"\\n").replace(b"\r", b"\\r")
+            self._batch, self._batch_bytes = [], 0
+            yield from (self._insert, values, b");\n")
+
+
+def _period(table: Table) -> Sequence[Column]:
+    """Return the two columns that say when a row of a system-versioned table was current."""
+    named = [column for column in table.columns if " AS ROW " in table.keywords(column)]
+    if any(column.kind != "timestamp" for column in named):
+        raise OperationError(
+            f"{table} is versioned by transaction id, and SQL cannot load such a history. Use a physical tool, as "
+            "with `kingbus backup create --command`"
+        )
+    return named or _HIDDEN_PERIOD
+
+
+def _set_variables(pieces: Iterator[bytes], length: int, variables: list[bytes]) -> Iterator[bytes]:
+    """Yield statements that put each piece of a value into a user variable, and append the names to `variables`."""
+    # Beyond that limit, CONCAT would give NULL with a mere warning. An invalid sql_mode is an error.
+    advice = b"raise max_allowed_packet to %d" % length
+    yield b"SET sql_mode = IF(@@max_allowed_packet >= %d, @@sql_mode, '%b');\n" % (length, advice)
+    for piece in pieces:
+        variables.append(b"@piece%d" % len(variables))
+        yield b"SET %b = X'%b';\n" % (variables[-1], piece.hex().encode())

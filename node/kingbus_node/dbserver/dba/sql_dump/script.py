@@ -1,0 +1,170 @@
+"""Puts a dump together, in the layout of mysqldump's, which people and earlier releases know."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.databases import list_databases
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
+from kingbus_node.dbserver.dba.sql_dump.programs import list_programs, write_program
+from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
+from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession, to_bytes
+from kingbus_node.dbserver.dba.sql_dump.tables import Table, read_table
+from kingbus_node.dbserver.dba.sql_dump.time_zones import zone_condition
+from kingbus_node.dbserver.dba.sql_dump.views import View, read_view, write_views
+from kingbus_node.dbserver.dialect import Options, quote_name
+from kingbus_node.dbserver.errors import QueryError
+
+_SYSTEM: Final = "mysql"
+_OWN_STATE: Final = (
+    *("general_log", "slow_log", "innodb_index_stats", "innodb_table_stats", "transaction_registry"),
+    *("gtid_executed", "gtid_slave_pos", "slave_master_info", "slave_relay_log_info", "slave_worker_info"),
+    *("ndb_apply_status", "ndb_schema", "wsrep_"),
+)
+"""How the names of the system tables begin that describe one server and not its data. A copy keeps its own."""
+_ACCEPT_ALL: Final = "SET foreign_key_checks = 0, unique_checks = 0, sql_notes = 0, innodb_strict_mode = 0;\n"
+_MYSQL_ACCEPT_ALL: Final = (
+    "SET explicit_defaults_for_timestamp = 1;\n"
+    "/*!80013 SET sql_require_primary_key = 0 */;\n"
+    "/*!80030 SET sql_generate_invisible_primary_key = 0 */;\n"
+    "/*!80400 SET restrict_fk_on_non_standard_key = 0 */;\n"
+)
+_MARIADB_ACCEPT_ALL: Final = (
+    "SET check_constraint_checks = 0;\n/*M!101001 SET explicit_defaults_for_timestamp = 1 */;\n"
+)
+
+
+class DumpScript:
+    """The SQL for all that a session's snapshot has. Methods raise OperationError and ServerError.
+
+    `row_counts` and `warnings` are complete once `pieces` has ended.
+    """
+
+    def __init__(self, session: DumpSession, connect: Callable[[], DumpSession]) -> None:
+        """List the tables and views. `connect` opens another session on the same server."""
+        self._session = session
+        self.row_counts: dict[tuple[str, str], int] = {}
+        self.warnings: list[str] = []
+        self._definitions = ExactDefinitions(session, connect, self.warnings.append)
+        self._databases = [*(name for name in list_databases(session) if name != "ndbinfo"), _SYSTEM]
+        self._tables: dict[str, list[str]] = {name: [] for name in self._databases}
+        self._sequences: list[tuple[str, str]] = []
+        self._views: list[View] = []
+        for database in self._databases:
+            for name, kind in session.texts(f"SHOW FULL TABLES FROM {quote_name(database)}"):
+                if kind == "VIEW":
+                    self._views.append(read_view(session, database, name))
+                elif kind == "SEQUENCE":
+                    self._sequences.append((database, name))
+                elif database != _SYSTEM or not name.startswith(_OWN_STATE):
+                    self._tables[database].append(name)
+        self.warnings += (
+            f"The view {view.database}.{view.name} names a table, column or function that is gone, so no server can "
+            "create it. The dump has its definition as a comment, and a stand-in that fails alike. Repair or drop it."
+            for view in self._views
+            if view.is_stale
+        )
+        self._histograms = _read_histograms(session)
+        self._updates_statistics = session.value("SELECT @@GLOBAL.innodb_stats_auto_recalc") in ("1", "ON")
+
+    def pieces(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[bytes]:
+        """Yield the dump of a snapshot with these `gtids`. With a `position`, it names that and sets no GTIDs."""
+        yield from _encoded(self._head(gtids, position))
+        for database, name in self._sequences:  # first, because a table's default may use any of them
+            yield to_bytes(f"USE {quote_name(database)};\n")
+            yield from self._table(database, name)
+        for database in self._databases[:-1]:
+            yield from self._tables_of(database)
+        yield from _encoded(self._programs())  # after the rows, which must not fire the triggers
+        # Creating a routine can change the grant tables, and may not work with those of another version.
+        yield from self._tables_of(_SYSTEM)
+        yield from _encoded(write_views(self._session, self._views, self._databases))
+        yield f"\n-- Dump completed on {time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime())}\n".encode()
+
+    def _head(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[str]:
+        session, dialect = self._session, self._session.dialect
+        host = " ".join(session.value("SELECT @@hostname").split())
+        yield f"-- {dialect.product} dump by Kingbus\n--\n-- Host: {host}    Database: \n-- {'-' * 54}\n"
+        yield f"-- Server version\t{dialect.version_text}\n\n"
+        if position is not None:
+            options: Options = {"LOG_FILE": position.file, "LOG_POS": position.offset}
+            yield f"-- {dialect.change_source(options).replace(' = ', '=')};\n"
+        if dialect.is_mariadb:
+            yield f"-- SET GLOBAL gtid_slave_pos='{gtids}';\n"
+        elif position is None:
+            yield f"SET @@SESSION.SQL_LOG_BIN= 0;\nSET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '{gtids}';\n"
+        yield LOAD_SETTINGS + _ACCEPT_ALL + (_MARIADB_ACCEPT_ALL if dialect.is_mariadb else _MYSQL_ACCEPT_ALL)
+        for database in self._databases:
+            yield f"{session.texts(f'SHOW CREATE DATABASE IF NOT EXISTS {quote_name(database)}')[0][1]};\n"
+
+    def _tables_of(self, database: str) -> Iterator[bytes]:
+        name = quote_name(database)
+        yield to_bytes(f"\n--\n-- Current Database: {' '.join(name.splitlines())}\n--\n\nUSE {name};\n")
+        for table in self._tables[database]:
+            yield from self._table(database, table)
+
+    def _table(self, database: str, name: str) -> Iterator[bytes]:
+        try:
+            table = read_table(self._session, database, name)
+            lines = self._definitions.lines(table)
+            comment = f"\n--\n-- Table structure for table {' '.join(quote_name(name).splitlines())}\n--\n\n"
+            yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n" + "\n".join(lines) + ";\n")
+            if table.columns:
+                yield from self._rows(table, zone_condition(table, lines))
+            self._session.release_tables()
+        except QueryError as error:
+            raise OperationError(f"cannot read the table {database}.{name}: {error}") from error
+
+    def _rows(self, table: Table, condition: str) -> Iterator[bytes]:
+        name, before, after = quote_name(table.name), "", ""
+        if table.engine in ("myisam", "aria") and table.database != _SYSTEM and "SEQUENCE=" not in table.options:
+            before, after = f"ALTER TABLE {name} DISABLE KEYS;\n", f"ALTER TABLE {name} ENABLE KEYS;\n"
+        elif table.engine == "innodb":
+            if self._session.dialect.loads_in_bulk:
+                before, after = "BEGIN;\n", "COMMIT;\n"
+            if not self._updates_statistics or "STATS_AUTO_RECALC=0" in table.options:
+                after += f"ANALYZE TABLE {name};\n"
+        writer = RowWriter(self._session, table)
+        yield to_bytes(before)
+        yield from writer.statements(condition)
+        yield to_bytes(after + self._histograms.get((table.database, table.name), ""))
+        self.row_counts[table.database, table.name] = writer.count
+        if writer.unmatched:
+            self.warnings.append(
+                f"No time zone gives {writer.unmatched} rows of {table} the values that their generated columns have, "
+                "so a copy will differ. Update those rows, or use a physical tool."
+            )
+
+    def _programs(self) -> Iterator[str]:
+        session = self._session
+        collations = session.texts("SELECT SCHEMA_NAME, DEFAULT_COLLATION_NAME FROM information_schema.SCHEMATA")
+        collation_of = {row[0]: row[1] for row in collations if row[0] in self._tables}
+        for program in list_programs(session):
+            if program.database in collation_of:
+                yield f"\nUSE {quote_name(program.database)};\n"
+                yield from write_program(session, program, collation_of[program.database])
+                session.release_tables()
+
+
+def _read_histograms(session: DumpSession) -> dict[tuple[str, str], str]:
+    """Return the statements that build each table's histograms again."""
+    statements: dict[tuple[str, str], str] = {}
+    if session.dialect.has_column_statistics:
+        for database, table, column, buckets, is_automatic in session.texts(
+            "SELECT SCHEMA_NAME, TABLE_NAME, COLUMN_NAME, HISTOGRAM ->> '$.\"number-of-buckets-specified\"', "
+            "HISTOGRAM ->> '$.\"auto-update\"' FROM information_schema.COLUMN_STATISTICS"
+        ):
+            statements[database, table] = statements.get((database, table), "") + (
+                f"/*!80002 ANALYZE TABLE {quote_name(table)} UPDATE HISTOGRAM ON {quote_name(column)} "
+                f"WITH {buckets} BUCKETS{' AUTO UPDATE' if is_automatic == 'true' else ''} */;\n"
+            )
+    return statements
+
+
+def _encoded(texts: Iterable[str]) -> Iterator[bytes]:
+    return map(to_bytes, texts)

@@ -1,0 +1,122 @@
+"""Writes views so that each can be created.
+
+A view needs the views that it selects from. The server also looks up the definers of those, and of the functions that
+it calls, but a dump's accounts take effect only after the load. So these objects are SQL SECURITY INVOKER at first.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.dbserver.dba.sql_dump.programs import as_created
+from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
+from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING
+from kingbus_node.dbserver.dialect import quote_name
+
+_REFERENCE: Final = re.compile(rf"{STRING}|({NAME})(?:\.({NAME}))?(\(?)", re.DOTALL)
+_AS_DEFINER: Final = re.compile(rf"((?:{NAME}|[^`])*? SQL SECURITY )DEFINER ")
+_GONE: Final = "`kingbus_stale_view`"
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    database: str
+    name: str
+    shown: Mapping[str, str | None]  # its row of SHOW CREATE VIEW
+    is_stale: bool  # it names a table, column or function that is gone, so no server would create it
+
+    @property
+    def full_name(self) -> str:
+        return f"{quote_name(self.database)}.{quote_name(self.name)}"
+
+    @property
+    def statement(self) -> str:
+        return self.shown["Create View"] or ""
+
+    def references(self) -> tuple[set[str], set[str]]:
+        """Return the full names, in lower case, of all that it may select from, and of all that it may call."""
+        tables: set[str] = set()
+        functions: set[str] = set()
+        for first, second, call in _REFERENCE.findall(self.statement):
+            name = f"{first}.{second}" if second else f"{quote_name(self.database)}.{first}"
+            if call or second:
+                (functions if call else tables).add(name.lower())
+        return tables, functions
+
+
+def read_view(session: DumpSession, database: str, name: str) -> View:
+    """Read a view. The session uses no database, so that all tables have full names. Raises ServerError."""
+    (shown,) = session.table(f"SHOW CREATE VIEW {quote_name(database)}.{quote_name(name)}")
+    is_stale = any(code == str(ER.VIEW_INVALID) for _, code, _ in session.query("SHOW WARNINGS"))
+    session.release_tables()
+    return View(database, name, shown, is_stale)
+
+
+def write_views(session: DumpSession, views: Sequence[View], databases: Sequence[str]) -> Iterator[str]:
+    """Yield the SQL, for a server that has the tables and functions of these `databases`. Raises ServerError."""
+    ordered, inner = _in_order([view for view in views if not view.is_stale])
+    called = {name for view in ordered for name in view.references()[1]}
+    functions = [
+        full_name
+        for database, name in session.texts(
+            "SELECT ROUTINE_SCHEMA, ROUTINE_NAME FROM information_schema.ROUTINES "
+            "WHERE ROUTINE_TYPE = 'FUNCTION' AND SECURITY_TYPE = 'DEFINER'"
+        )
+        if database in databases and (full_name := f"{quote_name(database)}.{quote_name(name)}").lower() in called
+    ]
+    yield from (f"ALTER FUNCTION {name} SQL SECURITY INVOKER;\n" for name in functions)
+    provisional = []
+    for view in ordered:
+        statement = view.statement
+        if view.full_name in inner and (found := _AS_DEFINER.match(statement)):
+            statement = f"{found[1]}INVOKER {statement[found.end() :]}"
+            provisional.append(view)
+        yield _create(view, statement)
+    yield from (_create(view, view.statement) for view in reversed(provisional))
+    yield from (f"ALTER FUNCTION {name} SQL SECURITY DEFINER;\n" for name in functions)
+    yield from (_stand_in(view) for view in views if view.is_stale)
+
+
+def _create(view: View, statement: str) -> str:
+    replacing = statement.replace("CREATE ", "CREATE OR REPLACE ", 1)
+    return f"USE {quote_name(view.database)};\n{as_created(replacing, view.shown)}"
+
+
+def _stand_in(view: View) -> str:
+    """Return SQL for a view that fails as the stale one does. A replayed DROP VIEW or ALTER VIEW needs its name."""
+    comment = "".join(f"-- {line}\n" for line in view.statement.splitlines())
+    return (
+        f"-- This view was stale:\n{comment}USE {quote_name(view.database)};\n"
+        f"CREATE TABLE {_GONE} (id INT PRIMARY KEY);\n"
+        f"CREATE OR REPLACE VIEW {quote_name(view.name)} AS SELECT id FROM {_GONE};\nDROP TABLE {_GONE};\n"
+    )
+
+
+def _in_order(views: Sequence[View]) -> tuple[list[View], set[str]]:
+    """Return the views, each after those that it selects from, and the full names of the latter."""
+    by_name: dict[str, list[View]] = {}
+    for view in views:
+        by_name.setdefault(view.full_name.lower(), []).append(view)
+    ordered: list[View] = []
+    seen: set[str] = set()
+    inner: set[str] = set()
+
+    def visit(view: View) -> None:
+        if view.full_name in seen:
+            return
+        seen.add(view.full_name)
+        for name in sorted(view.references()[0]):
+            for used in by_name.get(name, ()):
+                if used is not view:
+                    inner.add(used.full_name)
+                    visit(used)
+        ordered.append(view)
+
+    for view in views:
+        visit(view)
+    return ordered, inner
