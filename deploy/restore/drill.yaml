@@ -1,4 +1,4 @@
-# Restores the newest backup and the archive of the cluster `orders` into a throwaway MySQL: docs/restore.md#weekly-restore-drill
+# Verifies the backups and the binlogs of the cluster `orders` on a throwaway MySQL: docs/restore.md#weekly-restore-drill
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -9,11 +9,11 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 0
-      activeDeadlineSeconds: 14400  # how long a restore may take
+      activeDeadlineSeconds: 14400  # how long a verification may take
       template:
         spec:
           restartPolicy: Never
-          # With a role instead of credentials: a serviceAccountName that may read the bucket.
+          # With a role instead of credentials: a serviceAccountName that may read the bucket, and to record the result, write to it.
           automountServiceAccountToken: false
           securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
           initContainers:
@@ -64,17 +64,13 @@ spec:
                 - bash
                 - -euc
                 - |
-                  set -o pipefail
                   PATH=/tools/bin:$PATH
                   printf '[client]\nuser=root\n' > /tmp/my.cnf
                   # A container has no locale, and the client would choose latin1.
                   sql() { mysql --defaults-file=/tmp/my.cnf -h 127.0.0.1 -P 3306 --default-character-set=utf8mb4 "$@"; }
                   until sql -e 'DO 1' 2>/dev/null; do sleep 1; done
-                  # The query's session opens first, because the backup replaces the passwords.
-                  {
-                    kingbus restore --into=127.0.0.1:3306 --config=/etc/kingbus/config/kingbus.yaml --defaults-file=/tmp/my.cnf >&2
-                    echo "$QUERY"
-                  } | sql
+                  kingbus backup verify --into=127.0.0.1:3306 --config=/etc/kingbus/config/kingbus.yaml --defaults-file=/tmp/my.cnf >&2
+                  sql -e "$QUERY"  # on the data of the newest backup
               resources: {requests: {cpu: 100m, memory: 256Mi}}
               securityContext: *restricted
               volumeMounts:

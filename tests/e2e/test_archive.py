@@ -104,7 +104,7 @@ def test_scheduled_backup_restores_server_and_archive_restores_cluster(
     restore_pods.restore(stage, tmp_path, restored.port, until, "[client]\nuser=dba\npassword=restoring\n")
     assert (table_sums(restored), executed_gtids(restored)) == before_the_accident
     output = restore_pods.job_output(stage, "drill", "drill")
-    assert (backup["id"] in output, "COUNT(*)\n3\n" in output) == (True, True), output
+    assert (backup["id"] in output, "COUNT(*)\n1\n" in output) == (True, True), output
 
     # From here on, only the archive has the older binlogs.
     stage.source.sql(f"PURGE BINARY LOGS TO '{stage.source.binary_logs()[-1]}'")

@@ -19,6 +19,7 @@ from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import (
     ArchiveStatus,
+    BackupVerification,
     Binlog,
     BinlogPosition,
     Counters,
@@ -55,7 +56,8 @@ from kingbus_node.util.errors import CommandRejected, Rejection
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import ArchiveClient
-    from kingbus_node.archive.controller import ArchiveController
+    from kingbus_node.archive.verification_records import VerificationRecord
+from kingbus_node.archive.controller import ArchiveController
 
 logger = logging.getLogger(__name__)
 
@@ -184,6 +186,8 @@ class NodeBackend:
         error, gap = controller.last_error, controller.gap
         view = ArchiveStatus(self.config.archive.url, until, error, stored.objects, stored.bytes, lag, gap)
         view = replace(view, last_backup=stored.last_backup, last_backup_id=stored.last_backup_id or None)
+        verified, latest = map(_verification_view, (stored.last_verified, stored.last_verification))
+        view = replace(view, last_verified=verified, last_verification=latest)
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:
@@ -270,3 +274,11 @@ class NodeBackend:
             raise CommandRejected(str(error)) from error
         except StoreError as error:
             raise CommandRejected(str(error), Rejection.NOT_FOUND) from error
+
+
+def _verification_view(record: VerificationRecord | None) -> BackupVerification | None:
+    if record is None:
+        return None
+    return BackupVerification(
+        record.backup, record.compared_with, record.outcome.value, record.finished, record.problem
+    )

@@ -64,6 +64,15 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "cold": "Older objects exist, but are in cold storage.",
         "last_backup": "The Unix time at which the newest backup began; null if there is none, or it is not known yet.",
         "last_backup_id": "The id of that backup, or null.",
+        "last_verified": "The newest success of `kingbus backup verify`; null if none is known.",
+        "last_verification": "The newest result of that command, whatever its outcome, or null.",
+    },
+    "BackupVerification": {
+        "backup": "The id of the backup that was loaded.",
+        "compared_with": "The id of the backup to which it was replayed; `backup` if it was verified alone.",
+        "outcome": "`verified`, `not_compared` (no fingerprints), `unloadable`, or `failed` (after the load).",
+        "finished": "The Unix time at which it ended.",
+        "problem": "Why it failed; empty if it did not.",
     },
     "Binlog": {
         "name": "The file's name, which is the same on all nodes.",

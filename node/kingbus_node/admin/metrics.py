@@ -138,6 +138,11 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("archive_bytes", text, None if archive is None else archive.bytes)
     text = "When the newest backup in the archive began, as Unix time. Leader only, and only if there is a backup."
     yield gauge("archive_last_backup_timestamp_seconds", text, None if archive is None else archive.last_backup)
+    verified, latest = (None, None) if archive is None else (archive.last_verified, archive.last_verification)
+    text = "When `kingbus backup verify` last succeeded, as Unix time. Leader only, and only if it has."
+    yield gauge("archive_last_verified_timestamp_seconds", text, None if verified is None else verified.finished)
+    text = "1 if the last `kingbus backup verify` failed. Leader only, and only if one has run."
+    yield gauge("archive_verification_failed", text, None if latest is None else bool(latest.problem))
 
     text = "Disconnected readers that need binlogs which will be purged within a day. Counted by the leader."
     yield gauge("replicas_losing_binlogs", text, len(status.losing))

@@ -103,6 +103,17 @@ class Storage:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupVerification:
+    """A result of ``kingbus backup verify``."""
+
+    backup: str
+    compared_with: str
+    outcome: str
+    finished: float
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class ArchiveStatus:
     """The state of the archive."""
 
@@ -118,6 +129,8 @@ class ArchiveStatus:
     cold: bool = False
     last_backup: float | None = None
     last_backup_id: str | None = None
+    last_verified: BackupVerification | None = None
+    last_verification: BackupVerification | None = None
 
 
 @dataclass(frozen=True, slots=True)

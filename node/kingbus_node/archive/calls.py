@@ -9,6 +9,7 @@ from typing import Protocol
 
 from kingbus_node.archive.catalog import Part
 from kingbus_node.archive.timeline import FileStart
+from kingbus_node.archive.verification_records import VerificationRecord
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
 
@@ -45,6 +46,8 @@ class ArchiveState:
     cold: bool = False
     last_backup: float | None = None
     last_backup_id: str = ""
+    last_verified: VerificationRecord | None = None  # the newest success of ``backup verify``
+    last_verification: VerificationRecord | None = None  # its newest result of any kind
 
 
 class ArchiveReports(Protocol):

@@ -45,7 +45,7 @@ class PatientBucket(Bucket):
         if super().create(name, data):
             return True
         try:
-            super().read(name, 1)
+            self.read(name, 1)
         except NoObjectError as error:  # the client reports S3's ConditionalRequestConflict as "already exists"
             raise OutageError(f"cannot write to {self.url}: it reports a conflict at {name}") from error
         return False

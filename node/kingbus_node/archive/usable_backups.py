@@ -14,9 +14,10 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError
 from kingbus_node.archive.positions import file_position, has_anchor, has_position
 from kingbus_node.archive.ranges import restorable_ranges
+from kingbus_node.archive.timeline import file_start
 from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.archive.verify import Range, format_time
-from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
@@ -136,6 +137,19 @@ def _other_transactions(catalog: ArchiveCatalog, backup: Backup, binlogs: Range)
     if committed <= latest:
         return ""
     return f"it has an errant {last}: the archive's was committed later, at {format_time(round(1000 * committed))}"
+
+
+def position_of(catalog: ArchiveCatalog, backup: Backup, binlogs: Range) -> FilePosition | None:
+    """Return the first position in a backup's `binlogs` at which the log has all that it has. Raises StoreError."""
+    since = binlogs.since.state
+    if backup.anchor is not None:
+        return backup.anchor.position
+    if not _includes(since, backup.at_most):
+        return find_arrival(catalog, backup.at_most, since.index + 1, binlogs.until.state.index).position
+    start = file_start(catalog, since.index + 1)
+    if start is not None and start.before.index == since.index:  # the end of the previous file may have expired
+        return FilePosition(start.name, FIRST_POSITION)
+    return file_position(since)
 
 
 def covers(listed: ListedBackup, target: LogState) -> bool:

@@ -21,6 +21,7 @@ from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.format import Keys, ObjectError
 from kingbus_node.archive.timeline import FileStart, file_start, oldest_file_object
 from kingbus_node.archive.uploader import CHECK_INTERVALS, CommitTimes, ConflictError, GapError, Uploader
+from kingbus_node.archive.verification_records import VerificationRecord, last_verified
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
 from kingbus_node.store.watermark import Watermark
@@ -199,8 +200,9 @@ class ArchiveWorker:
                     logger.exception("unexpected error while looking for the oldest archived binlog")
 
     def _backup_loop(self) -> None:
-        """On the leader, find the newest backup of this archive. That takes one listing, and each manifest once."""
-        checked, due, manifests = self._upload_state, 0.0, dict[str, Backup]()
+        """On the leader, find the newest backup and verifications. That takes two listings, and each object once."""
+        checked, due = self._upload_state, 0.0
+        manifests, records = dict[str, Backup](), dict[str, VerificationRecord]()
         while True:
             time.sleep(_REPORT_INTERVAL)
             cache, state = self._cache, self._upload_state
@@ -209,6 +211,8 @@ class ArchiveWorker:
             checked, due = state, time.monotonic() + _BACKUP_INTERVALS * self._task.settings.interval
             try:
                 newest = _newest_backup(cache.catalog, manifests)
+                results = _verifications(cache.catalog, records)
+                state.last_verified, state.last_verification = last_verified(results), results[-1] if results else None
                 state.last_backup, state.last_backup_id = (None, "") if newest is None else (newest.started, newest.id)
             except (StoreError, OSError) as error:
                 logger.debug("cannot list the backups: %s", error)
@@ -270,6 +274,15 @@ def _newest_backup(catalog: ArchiveCatalog, manifests: dict[str, Backup]) -> Bac
             if any(part.name == backup.archive for part in catalog.parts):
                 return backup
     return None
+
+
+def _verifications(catalog: ArchiveCatalog, known: dict[str, VerificationRecord]) -> list[VerificationRecord]:
+    """Return the archive's records of ``backup verify``, oldest first. This keeps the cache `known` up to date."""
+    store = BackupStore(catalog.bucket, catalog.keys)
+    records = [*filter(None, (known.get(key) or store.verification(key) for key in store.verification_ids()))]
+    known.clear()
+    known.update((record.id, record) for record in records)
+    return [record for record in records if any(part.name == record.archive for part in catalog.parts)]
 
 
 def _warn_of_second_archive(catalog: ArchiveCatalog) -> None:

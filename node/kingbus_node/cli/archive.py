@@ -66,11 +66,24 @@ def format_recoverable(archived: object) -> str:
 
 
 def backup_line(archived: object) -> dict[str, str]:
-    """Return the line about the newest backup; none if there is no backup."""
-    started = field(archived, "last_backup")
-    if not isinstance(started, int | float):
-        return {}
-    return {"Backup": f"{seconds(max(0.0, time.time() - started))} ago ({text(field(archived, 'last_backup_id'))})"}
+    """Return the lines about the newest backup and its verification, as far as there are any."""
+    lines = {}
+    if isinstance(started := field(archived, "last_backup"), int | float):
+        lines["Backup"] = f"{_ago(started)} ({text(field(archived, 'last_backup_id'))})"
+    if verified := field(archived, "last_verified"):
+        lines["Verified"] = _describe_verification(verified)
+    if problem := field(latest := field(archived, "last_verification"), "problem"):
+        lines["Verify failed"] = f"{_describe_verification(latest)}: {text(problem)}"
+    return lines
+
+
+def _describe_verification(result: object) -> str:
+    backups = dict.fromkeys(text(field(result, key)) for key in ("backup", "compared_with"))
+    return f"{_ago(field(result, 'finished'))} ({' to '.join(backups)})"
+
+
+def _ago(timestamp: object) -> str:
+    return f"{seconds(max(0.0, time.time() - timestamp))} ago" if isinstance(timestamp, int | float) else "-"
 
 
 @archive.command("verify")

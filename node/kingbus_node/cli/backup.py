@@ -1,4 +1,4 @@
-"""``kingbus backup``: stores, lists, fetches and deletes the backups in the archive. No running cluster is needed."""
+"""``kingbus backup``: stores, lists, verifies, fetches and deletes backups. No running cluster is needed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,14 @@ from typing import TYPE_CHECKING
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import FILE, ServerAddress, archive_config_option, archive_option, defaults_file_option
+from kingbus_node.cli.options import (
+    DIR,
+    FILE,
+    ServerAddress,
+    archive_config_option,
+    archive_option,
+    defaults_file_option,
+)
 from kingbus_node.cli.output import (
     Format,
     Report,
@@ -136,7 +143,10 @@ def _manifest(made: Backup) -> dict[str, object]:
 
 def _describe(listed: ListedBackup) -> dict[str, object]:
     from kingbus_node.archive.positions import file_position
+    from kingbus_node.archive.verification_records import last_verified
 
+    verified = last_verified([record for record in listed.verifications if record.backup == listed.id])
+    latest = listed.verifications[-1] if listed.verifications else None
     since, until = listed.restorable or (None, None)
     end = None if listed.range is None or since is None else listed.range.until
     return {
@@ -147,6 +157,8 @@ def _describe(listed: ListedBackup) -> dict[str, object]:
         "restorable_until": until,
         "restorable_gtids": None if end is None else str(end.executed),
         "restorable_position": None if end is None else str(file_position(end.state)),
+        "verified_at": None if verified is None else verified.finished,
+        "verification": None if latest is None else {**asdict(latest), "outcome": latest.outcome.value},
     }
 
 
@@ -158,12 +170,73 @@ def _report(response: object) -> Report:
             *named,
             size(field(item, "stored_bytes")),
             text(field(item, "state")),
+            _verified(item),
             text(field(item, "problem") or times),
         ]
 
     if not (rows := [row(item) for item in items(field(response, "backups"))]):
         return Report().pairs({"Backups": "none: take one with `kingbus backup create`"})
-    return Report().table(("id", "kind", "host", "size", "state", "restores"), rows)
+    return Report().table(("id", "kind", "host", "size", "state", "verified", "restores"), rows)
+
+
+def _verified(item: object) -> str:
+    """Describe the last verification that loaded a backup, or that replayed an earlier one up to it."""
+    if (latest := field(item, "verification")) is None:
+        return "-"
+    outcome = text(field(latest, "outcome"))
+    remarks = [] if outcome == "verified" else [outcome.replace("_", " ")]
+    if field(latest, "backup") != field(item, "id"):
+        remarks.append("as target")
+    return utc(field(latest, "finished")) + (f" ({', '.join(remarks)})" if remarks else "")
+
+
+@backup.command()
+@click.option(
+    "--into",
+    "server",
+    required=True,
+    type=ServerAddress(),
+    help="A spare server: an empty one, or one that this command has used before.",
+)
+@click.option("--backup", "backup_id", metavar="ID", help="The backup to load. By default, the one before the newest.")
+@click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
+@archive_config_option
+@defaults_file_option
+@click.option(
+    "--listen",
+    type=ServerAddress(),
+    help="The address to serve the binlogs on. By default, a free port that the server can reach.",
+)
+@archive_option
+@click.option(
+    "--cache-dir",
+    metavar="DIR",
+    type=DIR,
+    help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
+)
+@output_option
+def verify(
+    server: Address,
+    backup_id: str | None,
+    dry_run: bool,
+    path: Path,
+    defaults_file: Path | None,
+    listen: Address | None,
+    archive: str | None,
+    cache_dir: Path | None,
+    form: Format,
+) -> None:
+    """Prove on a spare server that a backup and the binlogs after it restore the right data.
+
+    It loads the backup before the newest, replays the binlogs to the newest one's position, and compares the server
+    with that one's fingerprints. With one backup, it verifies that one. It exits with 1 if anything differs or fails.
+
+    The result is recorded in the archive, for `kingbus backup list`, status and the metrics.
+    """
+    with _reporting_errors():
+        from kingbus_node.cli.backup_verify import VerifyOptions, run
+
+        run(VerifyOptions(server, backup_id, dry_run, path, defaults_file, listen, archive, cache_dir, form))
 
 
 @backup.command()

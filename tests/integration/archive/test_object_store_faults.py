@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -36,9 +37,12 @@ from support.servers.raw import dump, file_command
 from support.servers.s3_proxy import Fault, S3Proxy
 from support.servers.workload import Workload
 from unit.archive.buckets import objects_in
+from unit.restore.histories import archived, gtids_up_to
 
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.bucket import PAGE, Bucket, BucketError
-from kingbus_node.archive.format import object_name
+from kingbus_node.archive.format import Keys, object_name
+from kingbus_node.archive.store_errors import OutageError
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
@@ -92,6 +96,40 @@ def test_listing_has_every_object_beyond_the_first_page(store: ObjectStore) -> N
     with ThreadPoolExecutor(4) as threads:
         assert all(threads.map(lambda name: bucket.create(f"backup-parts/{name}", b"x"), names))
     assert sorted(name for name, _ in bucket.names("backup-parts")) == names
+
+
+def test_backup_survives_an_outage_at_each_request(store: ObjectStore, gate: S3Proxy, monkeypatch) -> None:
+    monkeypatch.setattr("kingbus_node.archive.patient_bucket._FIRST_PAUSE", 0.001)
+    monkeypatch.setattr("kingbus_node.archive.backups._TRANSFERS", 1)
+    settings = ArchiveSettings.model_validate(store.settings(gate.port, url="s3://binlogs/outages"))
+    with archived(Flavor.MYSQL, ["one"]) as (_, source, directory):
+        for path in (directory / "bucket" / "a").iterdir():
+            Bucket(settings).create(f"a/{path.name}", path.read_bytes())
+    # The client itself tries three times, so each request fails once.
+    faults = cycle([Fault.THROTTLED, Fault.RESPONSE_LOST, Fault.THROTTLED, Fault.NONE])
+    conflicts = iter([Fault.CONFLICT])
+    gate.choose_fault = lambda method: (next(conflicts, None) if method == "PUT" else None) or next(faults)
+
+    catalog = open_archive(settings)
+    backups, backup_id, gtids = BackupStore(catalog.bucket, Keys([bytes(32)])), new_backup_id(0), gtids_up_to(source, 1)
+    written = backups.write_parts(backup_id, [b"a dump"])
+    backups.commit(Backup(backup_id, BackupKind.DUMP, Flavor.MYSQL, "db", "8.4", gtids, gtids, 0, 0, "a", 0, *written))
+    assert [*backups.read(backups.get(backup_id))] == [b"a dump"]
+    backups.delete(backup_id)
+    gate.heal()
+    assert (backups.ids(), backups.stored_parts()) == ([], {})
+
+
+def test_only_an_outage_is_waited_for_and_not_forever(store: ObjectStore, gate: S3Proxy, monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr("kingbus_node.archive.patient_bucket.PATIENCE", 0)
+    (tmp_path / "wrong").write_text("[default]\naws_access_key_id = nobody\naws_secret_access_key = wrong\n")
+    wrong = store.settings(gate.port, credentials_file=str(tmp_path / "wrong"))
+    with pytest.raises(BucketError, match="InvalidAccessKeyId"):
+        open_archive(ArchiveSettings.model_validate(wrong))
+    assert len(gate.requests) == 1
+    gate.choose_fault = lambda _: Fault.THROTTLED
+    with pytest.raises(OutageError):
+        open_archive(ArchiveSettings.model_validate(store.settings(gate.port)))
 
 
 def test_store_without_conditional_writes_is_refused(store: ObjectStore, gate: S3Proxy) -> None:

@@ -12,7 +12,7 @@ from support.servers.restoring_into import ArchivedSource
 
 
 @pytest.mark.parametrize("is_sound", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_drill_runs_its_query_only_after_a_whole_restore(pool, tmp_path, is_sound):
+def test_drill_runs_its_query_only_after_a_verification(pool, tmp_path, is_sound):
     cron = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())
     pod = cron["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     (_tools, database), (drill,) = pod["initContainers"], pod["containers"]
@@ -20,10 +20,9 @@ def test_drill_runs_its_query_only_after_a_whole_restore(pool, tmp_path, is_soun
     source = history.source
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)", "INSERT INTO shop.orders VALUES ()")
     history.back_up()
-    if not is_sound:  # the binlogs then change a table that the backup lacks
-        source.sql("SET sql_log_bin = 0", "CREATE TABLE shop.log (id INT)")
-        source.sql("INSERT INTO shop.log VALUES (1)")
+    source.sql(f"SET sql_log_bin = {int(is_sound)}", "INSERT INTO shop.orders VALUES ()")
     source.sql("INSERT INTO shop.orders VALUES ()")
+    history.back_up()
     history.archive()
     server = pool.server("mysql-8.4", dict(option[2:].split("=") for option in database["args"][1:]))
     *shell, script = drill["command"]
@@ -31,5 +30,5 @@ def test_drill_runs_its_query_only_after_a_whole_restore(pool, tmp_path, is_soun
         script = script.replace(old, str(new))
     script = f'kingbus() {{ {shlex.join(KINGBUS)} "$@"; }}\n{script}'
     done = run(*shell, script, env={**history.environment, "QUERY": drill["env"][0]["value"]}, check=False)
-    assert (done.returncode, done.stdout) == ((0, "COUNT(*)\n2\n") if is_sound else (1, "")), done.stderr
-    assert is_sound or "1146" in done.stderr
+    assert (done.returncode, done.stdout) == ((0, "COUNT(*)\n3\n") if is_sound else (1, "")), done.stderr
+    assert ("Verified backup" if is_sound else "shop.orders has 2 rows instead of 3") in done.stderr

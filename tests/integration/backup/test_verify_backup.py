@@ -1,0 +1,216 @@
+"""`kingbus backup verify` on real servers, and the servers that `backup create` must not take for the source."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import urllib.request
+from unittest import mock
+
+import pytest
+from click.testing import CliRunner, Result
+from support.commands import kingbus
+from support.servers.adding_replicas import Shop, address, reason_of
+from support.servers.archives import archive_status, wait_archived
+from support.servers.chain import NO_GTIDS
+from support.servers.restoring_into import ArchivedSource
+
+from kingbus_node.archive.backups import BackupStore
+from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.archive.format import Keys
+from kingbus_node.cli.app import main
+from kingbus_node.config.loader import load_archive_config
+from kingbus_node.dbserver.dba.errors import Reason
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.waiting import wait_until
+
+MARIADB, MYSQL = "mariadb-10.11", "mysql-8.4"
+SITES = {"mariadb": (MARIADB, {}), "mysql-without-gtids": (MYSQL, NO_GTIDS), "mysql": (MYSQL, {})}
+ON_MARIADB = pytest.mark.parametrize("site", ["mariadb"], indirect=True)
+ON_EACH = pytest.mark.parametrize(
+    "site", ["mariadb", "mysql-without-gtids", pytest.param("mysql", marks=pytest.mark.long)], indirect=True
+)
+
+
+def backup(history: ArchivedSource, *arguments: object, login=None) -> Result:
+    words = ["backup", *map(str, arguments), "--config", str(history.config)]
+    if arguments[0] in ("create", "verify"):
+        words += ["--defaults-file", str(login or history.login)]
+    with mock.patch.dict(os.environ, PATH=history.environment["PATH"]):
+        return CliRunner().invoke(main, words)
+
+
+class Site(Shop):
+    """A source, and a spare server whose administrator the source lacks."""
+
+    def __init__(self, pool, release, options) -> None:
+        super().__init__(pool, release, options=options)
+        self.spare, self.spare_login = pool.server(release, options), self.directory / "spare.cnf"
+        grant = "GRANT ALL ON *.* TO drill WITH GRANT OPTION"
+        self.spare.sql("SET sql_log_bin = 0", "CREATE USER drill IDENTIFIED BY 'only here'", grant)
+        self.spare_login.write_text('[client]\nuser=drill\npassword="only here"\n')
+        self.store = BackupStore(Bucket(load_archive_config(self.config).archive), Keys())
+
+    def archive(self) -> None:
+        def has_all() -> bool:
+            show = "SHOW BINARY LOG STATUS" if self.is_mysql else "SHOW MASTER STATUS"
+            file, offset, *_ = self.source.sql(show)[0]
+            last = self.node.request("GET", "/v1/binlogs")[1][-1]
+            return (last["name"], last["size"]) == (text(file), int(offset))
+
+        wait_until(has_all, 90, "the node to have all")
+        wait_archived(self.node)
+
+    def back_up(self) -> str:
+        self.archive()
+        result = backup(self, "create", "--from", address(self.source), "-o", "json")
+        assert result.exit_code == 0, result.output
+        return json.loads(result.stdout)["id"]
+
+    def try_verify(self, *arguments: str) -> Result:
+        return backup(self, "verify", "--into", address(self.spare), *arguments, login=self.spare_login)
+
+    def verify(self, *arguments: str) -> dict:
+        result = self.try_verify("-o", "json", *arguments)
+        assert result.stdout, (result.exception, result.output)
+        found = json.loads(result.stdout)
+        assert result.exit_code == int(bool(found.get("problem"))), result.output
+        return found
+
+    def listed(self) -> dict[str, dict]:
+        return {item["id"]: item for item in json.loads(backup(self, "list", "-o", "json").stdout)["backups"]}
+
+    def metric(self, name: str) -> float:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.node.admin_port}/metrics") as response:
+            return float(re.search(rf"\nkingbus_archive_{name} (.*)", response.read().decode())[1])
+
+    def wait_status(self, found: dict) -> None:
+        def is_shown() -> bool:
+            return (archive_status(self.node)["last_verification"] or {}).get("finished") == found["finished"]
+
+        wait_until(is_shown, 90, "the node to see the verification")
+
+
+@pytest.fixture(scope="module")
+def sites() -> dict[str, Site]:
+    return {}
+
+
+@pytest.fixture
+def site(request, sites, module_pool) -> Site:
+    """Return a site without backups. Its spare server may have been used."""
+    if request.param not in sites:
+        sites[request.param] = Site(module_pool, *SITES[request.param])
+    for name in ("backups", "backup-parts"):
+        shutil.rmtree(sites[request.param].directory / "bucket" / name, ignore_errors=True)
+    return sites[request.param]
+
+
+def chain(found: dict) -> tuple[str, str, str]:
+    return found["backup"], found["compared_with"], found["outcome"]
+
+
+@ON_EACH
+def test_one_backup_and_then_the_chain_are_verified_on_the_same_server(site: Site) -> None:
+    first = site.back_up()
+    assert chain(site.verify()) == (first, first, "verified")
+
+    site.source.sql(
+        "CALL shop.buy()",
+        "FLUSH BINARY LOGS",
+        "ALTER TABLE shop.log ADD seen DATE DEFAULT '2030-01-01'",
+        "CREATE VIEW shop.notes AS SELECT note FROM shop.orders",
+        "CREATE EVENT shop.weekly ON SCHEDULE EVERY 1 WEEK STARTS '2037-01-01' DO DO 1",
+        "CREATE USER clerk IDENTIFIED BY 'files'",
+        "GRANT SELECT ON shop.notes TO clerk",
+    )
+    second, at_second = site.back_up(), table_sums(site.source)
+    site.source.sql("DELETE FROM shop.orders")
+    site.archive()
+    before = table_sums(site.spare), site.store.verifications()
+    assert site.verify("--dry-run")["compared_with"] == second
+    assert (table_sums(site.spare), site.store.verifications()) == before
+    found = site.verify()
+    assert (chain(found), table_sums(site.spare)) == ((first, second, "verified"), at_second)
+
+    listed = site.listed()
+    assert [listed[key]["verified_at"] for key in (first, second)] == [found["finished"], None]
+    assert listed[first]["verification"]["id"] == listed[second]["verification"]["id"] == found["id"]
+    site.wait_status(found)
+    assert site.metric("last_verified_timestamp_seconds") == pytest.approx(found["finished"], abs=0.001)
+    assert site.metric("verification_failed") == 0
+    assert f"{first} to {second}" in "".join(kingbus(site.node, "archive", "status").stdout.splitlines())
+
+
+@pytest.mark.parametrize("site", ["mysql-without-gtids"], indirect=True)
+def test_added_key_that_numbers_restored_rows_differently_is_found(site: Site) -> None:
+    # The dump reads these rows in the order of the index, and the new key numbers them in the order of their storage.
+    site.source.sql(
+        "CREATE TABLE shop.link (user_id INT, role_id INT, KEY (user_id, role_id))",
+        "INSERT INTO shop.link VALUES (9, 1), (5, 2), (1, 3)",
+    )
+    first = site.back_up()
+    site.source.sql("ALTER TABLE shop.link ADD id INT AUTO_INCREMENT PRIMARY KEY")
+    second = site.back_up()
+    found = site.verify()
+    rows = [server.sql("SELECT * FROM shop.link ORDER BY id") for server in (site.source, site.spare)]
+    assert rows[0] != rows[1]
+    assert chain(found) == (first, second, "failed")
+    assert [line.split()[1] for line in found["differences"]] == ["shop.link"]
+    assert [item["state"] for item in site.listed().values()] == ["usable", "usable"]
+    site.wait_status(found)
+    assert site.metric("verification_failed") == 1
+    assert "shop.link" in kingbus(site.node, "archive", "status").stdout
+
+
+@ON_MARIADB
+def test_backup_that_does_not_load_is_no_longer_usable(site: Site) -> None:
+    read, made = BackupStore.read, site.back_up()
+    with mock.patch.object(BackupStore, "read", lambda *given: (*read(*given), b"NO STATEMENT;\n")):
+        assert chain(site.verify()) == (made, made, "unloadable")
+    assert site.listed()[made]["state"] == "unloadable"
+    with mock.patch.object(Bucket, "create", side_effect=BucketError("AccessDenied")):
+        found = site.verify()
+    assert (found["outcome"], found["recorded"], site.listed()[made]["state"]) == ("verified", False, "unloadable")
+    assert site.verify("--backup", made)["recorded"]
+    assert site.listed()[made]["state"] == "usable"
+
+
+@ON_MARIADB
+def test_replayed_change_of_the_spare_servers_login_is_undone(site: Site) -> None:
+    site.source.sql("CREATE USER drill IDENTIFIED BY 'of the source'")
+    site.back_up()
+    site.source.sql("DROP USER drill")
+    site.back_up()
+    assert site.verify()["outcome"] == "verified"
+    site.spare.connect(user="drill", password="only here").close()
+
+
+@ON_MARIADB
+def test_other_servers_are_refused_as_spare_and_as_source(site: Site, pool) -> None:
+    assert reason_of(site.try_verify()) is Reason.BACKUP
+    made, other = site.back_up(), pool.server(MARIADB, {"server-id": 77})
+    other.sql("SET sql_log_bin = 0", "CREATE DATABASE payroll", "CREATE TABLE payroll.days (id SERIAL)")
+    assert reason_of(backup(site, "verify", "--into", address(other))) is Reason.NOT_EMPTY
+    assert reason_of(backup(site, "verify", "--into", address(site.source))) is Reason.IN_USE
+    assert (other.sql("SHOW TABLES IN payroll"), site.store.verifications()) == ([("days",)], [])
+
+    # Another shard that is further than the archive, first with a server_id of its own, and then with the source's.
+    for server_id in (77, site.source.value("SELECT @@server_id")):
+        other.sql("RESET MASTER", f"SET server_id = {server_id}", *["INSERT INTO payroll.days VALUES ()"] * 100)
+        assert reason_of(backup(site, "create", "--from", address(other))) is Reason.POSITION
+    assert site.store.ids() == [made]
+
+
+def test_binlog_filter_is_named_and_its_loss_is_found(pool) -> None:
+    history = ArchivedSource(pool, MARIADB, {"binlog-ignore-db": "stats"})
+    history.source.sql("CREATE DATABASE stats", "CREATE TABLE stats.hits (id SERIAL)")
+    for _ in range(2):
+        history.source.sql("USE stats", "INSERT INTO hits VALUES ()")
+        history.archive()
+        assert "binlog_ignore_db=stats" in backup(history, "create", "--from", address(history.source)).stderr
+    result = backup(history, "verify", "--into", address(pool.server(MARIADB)))
+    assert (result.exit_code, "stats.hits has 1 row instead of 2" in result.stdout) == (1, True), result.output
