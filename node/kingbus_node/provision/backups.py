@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import KeysError, ObjectError
-from kingbus_node.archive.usable_backups import ListedBackup, list_backups
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import version_number
@@ -32,7 +32,8 @@ def choose_backup(
     that function's result. Raises OperationError, with the message `if_none` if no backup fits, and StoreError.
     """
     problems = []
-    for item in reversed(list_backups(catalog)):
+    # One that has failed its verification is the last resort.
+    for item in sorted(reversed(list_backups(catalog)), key=lambda item: item.state is BackupState.UNLOADABLE):
         if wanted in (None, item.id):
             try:
                 backup = _loadable(item)

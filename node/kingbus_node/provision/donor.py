@@ -89,14 +89,16 @@ class StreamedDump:
     """A dump of the donor, which starts when its first chunk is read."""
 
     def __init__(self, donor: DbaSession, cluster: ClusterView, *, by_position: bool = False) -> None:
-        """Check the server, the account and the tool. Raises OperationError and ServerError."""
+        """Check the server and the account. Raises OperationError and ServerError."""
         self._donor, self._cluster = donor, cluster
         self._dump = Dump(donor.login, donor.address, by_position=by_position)
         self.at = FilePosition("<file of the dump>", 0) if by_position else None
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
         self._gtids: ExecutedSet | str = "<GTIDs of the dump>"
         now = float(donor.value("SELECT UNIX_TIMESTAMP()"))
-        self.sql = SqlDump(str(donor.address), 0, now, self._chunks, donor.dialect.version)
+        self.sql = SqlDump(
+            str(donor.address), 0, now, self._chunks, donor.dialect.version, lambda: self._dump.fingerprints
+        )
 
     def gtids(self) -> ExecutedSet | str:
         """Return the GTIDs of the dump once it has ended; before that, as in a dry run, a placeholder."""
@@ -107,6 +109,8 @@ class StreamedDump:
         with self._dump as dump:
             anchor = None if dump.position is None else read_anchor(donor.login, donor.address, dump.position, earlier)
             yield from dump.chunks(_CHUNK)
+        for warning in dump.warnings:
+            donor.observer.note(warning)
         if anchor is not None:
             self.at = _await_anchor(donor, self._cluster, anchor)
         self._gtids = dump.gtids

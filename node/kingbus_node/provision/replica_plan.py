@@ -37,7 +37,7 @@ from kingbus_node.provision.server_ids import choose_server_id, refuse_source, r
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
 
-_FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS)
+_FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS, BackupState.UNLOADABLE)
 """A replica needs the binlogs of the nodes, whatever the archive has."""
 
 
