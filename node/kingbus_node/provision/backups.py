@@ -33,7 +33,8 @@ def choose_backup(
     """
     problems = []
     # One that has failed its verification is the last resort.
-    for item in sorted(reversed(list_backups(catalog)), key=lambda item: item.state is BackupState.UNLOADABLE):
+    newest_first = list_backups(catalog)[::-1]
+    for item in sorted(newest_first, key=lambda item: item.state is BackupState.UNLOADABLE):
         if wanted in (None, item.id):
             try:
                 backup = _loadable(item)
