@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, ObjectName, Part, Scope, digest, digests
+from kingbus_node.dbserver.fingerprints.snapshot import read_pages
 from kingbus_node.dbserver.queries import Queries
 
 
@@ -28,7 +29,7 @@ _BUILT_IN: Final = ("mysql.sys", "mysql.session", "mysql.infoschema", "mariadb.s
 """The users at localhost that belong to the server's release."""
 _HISTORY: Final = frozenset({"timestamp", "grantor", "password_last_changed", "version_id"})
 """The fields that say when and by whom an account was changed."""
-_UNSET: Final[tuple[object, ...]] = (None, "", "N", "0", "0.000000", 0, {}, [])
+_UNSET: Final[tuple[object, ...]] = (None, "", "N", False, {}, [])
 """The values that are left out, so that a field which a later version has added makes no difference."""
 
 
@@ -40,7 +41,9 @@ def read_accounts(server: Queries, scope: Scope) -> Iterator[tuple[ObjectName, F
     main = _GrantTable("global_priv" if "global_priv" in existing else "user", Part.LOGIN)
     for name, fields in _rows(server, main):
         if scope(name) and not (name.name in _BUILT_IN and name.host == "localhost"):
-            fields |= json.loads(str(fields.pop("priv", None) or "{}"))
+            fields |= json.loads(str(fields.pop("priv", None) or "{}"), parse_int=str)
+            if fields.get("password_last_changed") == "0":  # MariaDB's form of PASSWORD EXPIRE
+                fields["password_expired"] = "Y"
             privileges = {key: fields.pop(key) for key in list(fields) if key == "access" or key.endswith("_priv")}
             accounts[name] = defaultdict(list, {Part.LOGIN: [_digest(fields)], Part.PRIVILEGES: [_digest(privileges)]})
     for table in _GRANT_TABLES:
@@ -53,10 +56,15 @@ def read_accounts(server: Queries, scope: Scope) -> Iterator[tuple[ObjectName, F
 
 
 def _rows(server: Queries, table: _GrantTable) -> Iterator[tuple[ObjectName, dict[str, object]]]:
-    for row in server.table(f"SELECT * FROM mysql.{table.name}"):
+    for row in read_pages(server, f"SELECT * FROM mysql.{table.name}"):
         fields: dict[str, object] = {column.lower(): value for column, value in row.items()}
         yield ObjectName.of_account(str(fields.pop(table.user)), str(fields.pop(table.host))), fields
 
 
 def _digest(fields: Mapping[str, object]) -> str:
-    return digest(sorted([key, value] for key, value in fields.items() if key not in _HISTORY and value not in _UNSET))
+    return digest(sorted([key, value] for key, value in fields.items() if _is_set(key, value)))
+
+
+def _is_set(field: str, value: object) -> bool:
+    is_no_limit = field.startswith("max_") and value in ("0", "0.000000")
+    return not (field in _HISTORY or value in _UNSET or is_no_limit)

@@ -18,27 +18,47 @@ TEMPORAL_TYPES: Final = frozenset({"date", "time", "datetime", "timestamp"})
 _END_OF_TIME: Final = "TIMESTAMP '2038-01-19 03:14:07.999999'"  # MariaDB 11.5 moved it to 2106
 
 
-def sum_of_rows(columns: Iterable[Column]) -> str:
-    """Return the select list for the number of rows and the sum of their checksums, for a neutral session."""
+def sum_of_rows(columns: Iterable[Column], *, exact_json: bool) -> str:
+    """Return the select list for the number of rows and the sum of their checksums, for a neutral session.
+
+    Without `exact_json`, 1.0 equals 1 in JSON.
+    """
     # A virtual column stores nothing, and may depend on the session or the time. Its formula is in the definition.
     # No value's text is empty or has a comma, so NULL, which CONCAT_WS skips, differs from all and keeps its place.
-    values = ", ',', ".join(_text(column) for column in columns if not column.is_virtual) or "''"
+    texts = [_text(column, exact_json=exact_json) for column in columns if not column.is_virtual]
+    values = ", ',', ".join(texts) or "''"
     # CRC32 is linear, so one sum of them often stays the same when two rows swap values. The second CRC32 reads the
     # first as decimal digits, which is not linear.
     return f"COUNT(*), SUM(CRC32(CRC32(CONCAT_WS('', {values}))))"
 
 
-def _text(column: Column) -> str:
+def _text(column: Column, *, exact_json: bool) -> str:
     name = quote_name(column.name)
     if column.period_edge == "end":
         return f"IF({name} >= {_END_OF_TIME}, 'current', {name})"
     if column.type in INTEGER_TYPES or column.type in TEMPORAL_TYPES or column.type == "decimal":
         return name
     if column.type in ("float", "double"):
-        return f"{name} * 1e0"  # prints every digit, and unlike an addition keeps the sign of zero
+        return _exact_double(f"{name} * 1e0")  # FLOAT prints six digits, and an addition loses the sign of zero
     if column.type in ("bit", "year"):
         return f"{name} + 0"
     if column.type in ("enum", "set"):
         # The number tells an invalid value from a member ''. The bytes show members that a definition prints as '?'.
         return f"CAST({name} AS UNSIGNED), ':', CRC32({name})"
+    if column.type == "json" and not exact_json:
+        return f"CRC32(REPLACE(REPLACE(REPLACE(CONCAT({name}, ','), '.0,', ','), '.0]', ']'), '.0}}', '}}'))"
     return f"CRC32({name})"  # of the stored bytes: nothing is converted, and no result exceeds max_allowed_packet
+
+
+def _exact_double(value: str) -> str:
+    """Return the SQL for a text that has every bit of a double, and is the same on all versions.
+
+    MySQL 8 rounds the text to 22 characters. A value that may need more is printed without its sign, and if it is small,
+    after a multiplication by a power of two, which is exact.
+    """
+    size, scale = f"ABS({value})", repr(2.0**537)
+    scaled = (
+        f"CASE WHEN {size} > 1 THEN CONCAT('a', {size}) WHEN {size} > 1e-150 THEN CONCAT('b', {size} * {scale}) "
+        f"ELSE CONCAT('c', {size} * {scale} * {scale}) END"
+    )
+    return f"IF({size} BETWEEN 1e-3 AND 1e99 OR {value} = 0, CONCAT({value}), CONCAT(SIGN({value}), {scaled}))"

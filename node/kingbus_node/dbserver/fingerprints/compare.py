@@ -78,7 +78,7 @@ def compare_snapshots(expected: Snapshot, actual: Snapshot, scope: Scope = every
     """Read both servers at the same time. Where few rows differ, name them."""
     findings = Findings(expected.dialect, actual.dialect)
     findings.compare_objects(read_other_objects(expected, scope), read_other_objects(actual, scope))
-    originals, copies = Catalog(expected, scope, expected.dialect), Catalog(actual, scope, expected.dialect)
+    originals, copies = (Catalog(side, scope, expected.dialect, actual.dialect) for side in (expected, actual))
 
     def start(name: ObjectName) -> Callable[[], None]:
         original, copy = originals.open(name), copies.open(name)

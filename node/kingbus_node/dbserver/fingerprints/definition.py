@@ -19,7 +19,7 @@ from kingbus_node.dbserver.fingerprints.sql_text import (
     without_display_width,
 )
 
-BINARY_TYPES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"})
+_BINARY_TYPES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"})
 _TEXT_TYPES: Final = frozenset({"char", "varchar", "tinytext", "text", "mediumtext", "longtext", "enum", "set"})
 _OPTIONS: Final = ("comment", "connection", "union", "insert_method")
 """The table options that are compared. The others say how rows are stored, or are counters."""
@@ -150,8 +150,7 @@ def _parse_column(
         parts[Part.COLLATIONS].append([name, collation])
     _take(attributes, "check", 1)
     if (default := _take_default(attributes)) not in ("", "null"):
-        # Versions print bytes, and characters beyond utf8mb3, as text, as hexadecimal digits, or as question marks.
-        is_plain = kind not in BINARY_TYPES and not default.startswith(("0x", "x'")) and "?" not in default
+        is_plain = kind not in _BINARY_TYPES and _is_plain(default)
         parts[Part.DEFAULTS if is_plain else Part.EXPRESSIONS].append([name, default])
     column = Column(
         name,
@@ -162,8 +161,17 @@ def _parse_column(
         is_virtual="virtual" in attributes,
         period_edge=attributes[attributes.index("row") + 1] if "row" in attributes else "",
     )
-    parts[Part.COLUMNS].append([name, column.charset, *without_display_width([*item[1:end], *attributes])])
+    data_type = item[1:end]
+    if not all(map(_is_plain, data_type)):
+        parts[Part.EXPRESSIONS].append([name, *data_type])
+        data_type = [word if _is_plain(word) else "?" for word in data_type]
+    parts[Part.COLUMNS].append([name, column.charset, *without_display_width([*data_type, *attributes])])
     return column
+
+
+def _is_plain(literal: str) -> bool:
+    """Return False for bytes, and for characters beyond utf8mb3: one version prints them in hex, another as '?'."""
+    return not literal.startswith(("0x", "x'")) and "?" not in literal
 
 
 def _take(attributes: list[str], keyword: str, count: int) -> str:

@@ -39,6 +39,7 @@ class Part(StrEnum):
     OPTIONS = "options"
     DEFINER = "definer"
     PARAMETERS = "parameters"
+    RESULT = "result"
     BODY = "body"
     SCHEDULE = "schedule"
     LOGIN = "login"

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import queue
 import secrets
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent import futures
 from concurrent.futures import Future
 from functools import partial
 from typing import Final, Self, TypeVar
 
-from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT, ServerConnection
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import ServerError, Stopped
 from kingbus_node.dbserver.queries import Queries, Row
@@ -26,6 +27,7 @@ _YEAR: Final = 31_536_000  # seconds; the longest timeout that the servers allow
 _TICK_INTERVAL: Final = 0.1
 _STATEMENT_TIMEOUT: Final = 7 * 86_400.0  # a table without a key is read in one statement
 _CLOSE_WAIT: Final = 5.0
+_PAGE_ROWS: Final = 2000
 _NEUTRAL: Final[Mapping[str, str | int]] = {
     "autocommit": 1,
     "completion_type": "NO_CHAIN",
@@ -65,6 +67,15 @@ def neutralize_session(server: Queries) -> None:
     server.query(f"SET SESSION {', '.join(settings)}")
 
 
+def read_pages(server: Queries, select: str) -> Iterator[Mapping[str, str | None]]:
+    """Yield the rows of a query on a system table, which together may exceed the size limit of one reply."""
+    for offset in itertools.count(0, _PAGE_ROWS):
+        rows = server.table(f"{select} LIMIT {offset}, {_PAGE_ROWS}")
+        yield from rows
+        if len(rows) < _PAGE_ROWS:
+            return
+
+
 class Snapshot(Queries):
     """Connections that all see the same rows after `begin`. Methods raise ServerError, and what `tick` raises.
 
@@ -90,6 +101,7 @@ class Snapshot(Queries):
                 neutralize_session(connection)
                 connection.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
                 connection.query(f"DO GET_LOCK('{lock}', 0)")
+                connection.set_timeout(_STATEMENT_TIMEOUT)
             stack.pop_all()
         self.dialect = self._connections[0].dialect
         self._threads = [
@@ -115,6 +127,7 @@ class Snapshot(Queries):
             self._pulse()
             time.sleep(0.005)
         for connection in self._connections:
+            connection.set_timeout(QUERY_TIMEOUT)  # there is no tick meanwhile
             connection.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
             connection.query("SAVEPOINT unlocked")
             connection.set_timeout(_STATEMENT_TIMEOUT)

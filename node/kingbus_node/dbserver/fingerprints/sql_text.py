@@ -6,21 +6,28 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-_TOKEN: Final = re.compile(
-    r"""
-    \s+ | /\*M?!\d* | \*/ | /\*(?!\+).*?\*/ | (?:--(?=\s|$)|\#)[^\n]*  # skipped, but not what /*! */ has inside
-    | ( `(?:[^`]++|``)*+` | [bx]?'(?:[^'\\]++|\\.|'')*+' | "(?:[^"\\]++|\\.|"")*+" | [\w$]+ | . )
-    """,
-    re.DOTALL | re.VERBOSE,
-)
+_SKIPPED: Final = r"\s+ | /\*M?!\d* | \*/"  # what /*! */ has inside is code
+_COMMENT: Final = r"/\*(?!\+).*?\*/ | (?:--(?=\s|$)|\#)[^\n]*"
+_ESCAPED: Final = r""" [bx]?'(?:[^'\\]++|\\.|'')*+' | "(?:[^"\\]++|\\.|"")*+" """
+_UNESCAPED: Final = r""" [bx]?'(?:[^']++|'')*+' | "(?:[^"]++|"")*+" """
+
+
+def _pattern(skipped: str, string: str) -> re.Pattern[str]:
+    return re.compile(rf"{skipped} | ( `(?:[^`]++|``)*+` | {string} | [\w$]+ | . )", re.DOTALL | re.VERBOSE)
+
+
+_PRINTED: Final = _pattern(_SKIPPED, _ESCAPED)
+_TYPED: Final = _pattern(f"{_SKIPPED} | {_COMMENT}", _ESCAPED)
+_TYPED_WITHOUT_ESCAPES: Final = _pattern(f"{_SKIPPED} | {_COMMENT}", _UNESCAPED)
 _UTF8: Final = re.compile(r"^utf8(?=_|$)")
 _INTEGERS: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "year"})
 _RENAMED: Final = {"geomcollection": "geometrycollection"}
 
 
-def tokens(sql: str) -> list[str]:
-    """Return the tokens as they are written, without comments."""
-    return [token for token in _TOKEN.findall(sql) if token]
+def typed_tokens(sql: str, sql_mode: str) -> list[str]:
+    """Return the tokens of SQL that a server keeps as it was typed. Comments are dropped, as client programs do."""
+    pattern = _TYPED_WITHOUT_ESCAPES if "NO_BACKSLASH_ESCAPES" in sql_mode else _TYPED
+    return [token for token in pattern.findall(sql) if token]
 
 
 def printed_tokens(sql: str) -> list[str]:
@@ -29,7 +36,7 @@ def printed_tokens(sql: str) -> list[str]:
     A string loses its introducer, such as _latin1, which tells only how the statement was last sent or parsed.
     """
     found: list[str] = []
-    for token in tokens(sql):
+    for token in filter(None, _PRINTED.findall(sql)):
         if token[-1] == "'" and found and found[-1].startswith("_") and found[-1] != "_binary":
             found.pop()
         found.append(token if token[-1] in "`'\"" else canonical_word(token))

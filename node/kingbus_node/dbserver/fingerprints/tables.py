@@ -66,10 +66,14 @@ def tables_outside_snapshot(server: Queries) -> list[ObjectName]:
 
 
 class Catalog:
-    """The tables of a snapshot that are in a scope. `origin` is the server whose data is expected."""
+    """The tables of a snapshot that are in a scope.
 
-    def __init__(self, snapshot: Snapshot, scope: Scope, origin: Dialect) -> None:
+    `origin` is the server whose data is expected. If two running servers are compared, `copy` is the other one.
+    """
+
+    def __init__(self, snapshot: Snapshot, scope: Scope, origin: Dialect, copy: Dialect | None = None) -> None:
         self._snapshot, self._with_history = snapshot, origin.can_load_history
+        self._exact_json = origin.marks_json_doubles == (copy or origin).marks_json_doubles
         self.types: Mapping[ObjectName, str] = {
             name: str(kind)
             for database in user_databases(snapshot)
@@ -93,7 +97,7 @@ class Catalog:
             else:
                 statement = self._snapshot.table(f"SHOW CREATE TABLE {_sql(name)}")[0]["Create Table"]
                 definition = parse_definition(statement or "", self._default_collations)
-        return Table(self._snapshot, name, definition, with_history=self._with_history)
+        return Table(self._snapshot, name, definition, with_history=self._with_history, exact_json=self._exact_json)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +110,9 @@ class StartedChunk:
 class Table:
     """A table in a snapshot."""
 
-    def __init__(self, snapshot: Snapshot, name: ObjectName, definition: Definition, *, with_history: bool) -> None:
+    def __init__(
+        self, snapshot: Snapshot, name: ObjectName, definition: Definition, *, with_history: bool, exact_json: bool
+    ) -> None:
         self._snapshot, self.name, self.definition = snapshot, name, definition
         self.has_rows = definition.engine not in _WITHOUT_OWN_ROWS
         self.has_snapshots = definition.engine in _WITH_SNAPSHOTS
@@ -118,7 +124,7 @@ class Table:
         if definition.is_versioned and with_history and period[0].type == "timestamp":
             self._source += " FOR SYSTEM_TIME ALL"
             columns += period
-        self._sum = sum_of_rows(columns)
+        self._sum = sum_of_rows(columns, exact_json=exact_json)
 
     @property
     def key_digest(self) -> str:
