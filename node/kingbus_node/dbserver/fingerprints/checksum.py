@@ -53,8 +53,8 @@ def _text(column: Column, *, exact_json: bool) -> str:
 def _exact_double(value: str) -> str:
     """Return the SQL for a text that has every bit of a double, and is the same on all versions.
 
-    MySQL 8 rounds the text to 22 characters. A value that may need more is printed without its sign, and if it is small,
-    after a multiplication by a power of two, which is exact.
+    MySQL 8 rounds the text to 22 characters. A value that may need more is printed without its sign, and if it is
+    small, after a multiplication by a power of two, which is exact.
     """
     size, scale = f"ABS({value})", repr(2.0**537)
     scaled = (

@@ -120,7 +120,9 @@ class Findings:
         return self._compare_names(expected, actual)
 
     def compare_definitions(self, name: ObjectName, expected: Mapping[Part, str], actual: Mapping[Part, str]) -> None:
-        unequal = [part for part in Part if expected.get(part) != actual.get(part)]
+        if Part.PARSED in expected and expected[Part.PARSED] == actual.get(Part.PARSED):
+            return
+        unequal = [part for part in Part if part is not Part.PARSED and expected.get(part) != actual.get(part)]
         if parts := tuple(part for part in unequal if part not in self._uncertain):
             self._differences.append(Difference(name, DifferenceKind.DEFINITION, parts))
         if parts := tuple(part for part in unequal if part in self._uncertain):

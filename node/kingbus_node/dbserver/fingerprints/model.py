@@ -51,6 +51,8 @@ class Part(StrEnum):
     QUERY = "query"
     SETTINGS = "settings"
     PRIVILEGES = "privileges"
+    ALGORITHM = "algorithm"
+    PARSED = "parsed"  # all of a view, read in a second way: if this is equal, the other parts do not count
 
 
 SPELLED_BY_SERIES: Final = frozenset(

@@ -1,19 +1,23 @@
 """Reads the definitions of databases, views, routines, triggers and events. Functions raise ServerError.
 
-A view comes from information_schema, which also shows one whose tables are gone. The text of a stored program comes
-from SHOW CREATE, because information_schema drops the escapes in its strings, and prints emoji as question marks.
+A stored program's text comes from SHOW CREATE, because information_schema drops the escapes in its strings, and prints
+emoji as question marks.
+
+A view is read both ways, and is equal if either way is. information_schema has the text of its first parsing, which a
+copy may spell otherwise once the tables have changed. SHOW CREATE parses it again, but then depends on whether the
+privileges of its definer are in effect.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Kind, ObjectName, Part, Scope, digests
-from kingbus_node.dbserver.fingerprints.snapshot import read_pages
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot, read_pages
 from kingbus_node.dbserver.fingerprints.sql_text import (
     canonical_word,
     group_end,
@@ -30,18 +34,36 @@ _Found = Iterator[tuple[ObjectName, _Parts]]
 
 _SETTINGS: Final = "DEFINER, SQL_MODE, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
 _RETURNS: Final = re.compile(r"(?<=\)) RETURNS? [^\n]*\n")  # the server prints this line, and not always alike
-_GONE: Final = (1305, 1360, 1539)  # the errors for a routine, a trigger and an event that does not exist
+_GONE: Final = (1146, 1305, 1360, 1539)  # the errors for a view, routine, trigger and event that does not exist
+_STALE_VIEW: Final = 1356
+_UNUSABLE_VIEW: Final = (_STALE_VIEW, 1052, 1054, 1064, 1267, 1270, 1271)  # names, syntax or collations no longer fit
+_BEYOND_UTF8MB3: Final = re.compile(r"[\U00010000-\U0010ffff]")
 _TEXT_COLUMNS: Final = {Kind.TRIGGER: "SQL Original Statement"}
 
 
-def read_programs(server: Queries, scope: Scope) -> Iterator[tuple[ObjectName, Fingerprint]]:
-    for database in user_databases(server):
-        for read in (_database, _views):
-            yield from ((name, Fingerprint(digests(parts))) for name, parts in read(server, database) if scope(name))
-        for read in (_routines, _triggers, _events):
-            for name, parts in read(server, database):
-                if scope(name) and (text := _text(server, name)):
+def read_programs(snapshot: Snapshot, scope: Scope) -> Iterator[tuple[ObjectName, Fingerprint]]:
+    for database in user_databases(snapshot):
+        for name, parts in _database(snapshot, database):
+            if scope(name):
+                yield name, Fingerprint(digests(parts))
+        for read, show in ((_views, _view_text), (_routines, _text), (_triggers, _text), (_events, _text)):
+            for name, parts in read(snapshot, database):
+                if scope(name) and (text := _unless_gone(snapshot, name, show)):
                     yield name, Fingerprint(digests({**parts, **text}))
+
+
+def _unless_gone(snapshot: Snapshot, name: ObjectName, show: Callable[[Queries, ObjectName], _Parts]) -> _Parts | None:
+    try:
+        return snapshot.wait(snapshot.start(lambda server: show(server, name)))
+    except QueryError as error:
+        if error.code in _GONE:  # such as an event that has run for the last time
+            return None
+        raise QueryError(error.code, f"cannot read {name.label}: {error.text}") from error
+
+
+def _show_create(server: Queries, name: ObjectName) -> _Record:
+    server.query(f"USE {quote_name(name.database)}")  # MySQL 5.7 fails to show some views without it
+    return server.table(f"SHOW CREATE {name.kind.upper()} {quote_name(name.name)}")[0]
 
 
 def _select(server: Queries, table: str, schema_column: str, database: str, columns: str) -> Iterator[_Record]:
@@ -65,17 +87,55 @@ def _views(server: Queries, database: str) -> _Found:
     options = "CHECK_OPTION, SECURITY_TYPE"
     for row in _select(server, "VIEWS", "TABLE_SCHEMA", database, f"TABLE_NAME, VIEW_DEFINITION, DEFINER, {options}"):
         parts = {
-            Part.QUERY: printed_tokens(row["VIEW_DEFINITION"] or ""),
+            Part.QUERY: _plain_query(printed_tokens(row["VIEW_DEFINITION"] or "")),
             Part.OPTIONS: _values(row, options),
             Part.DEFINER: row["DEFINER"],
         }
         yield ObjectName(Kind.VIEW, database, str(row["TABLE_NAME"])), parts
 
 
+def _plain_query(words: Sequence[str]) -> list[str]:
+    """Drop what a second parsing changes in a query: parentheses around joins, and the letter case of columns."""
+    kept: list[str] = []
+    groups: list[tuple[int, set[str]]] = []  # the place of each open parenthesis, and the words directly in it
+    for word in words:
+        if word == "(":
+            groups.append((len(kept), set()))
+        elif word == ")" and groups:
+            start, inside = groups.pop()
+            if inside & {"join", "straight_join"} and "select" not in inside:
+                del kept[start]
+                continue
+        elif groups:
+            groups[-1][1].add(word)
+        kept.append(word.lower() if kept[-1:] == ["."] else word)
+    return kept
+
+
+def _view_text(server: Queries, name: ObjectName) -> _Parts:
+    """Return the view as the server parses it now, and what information_schema lacks of it."""
+    try:
+        statement = _show_create(server, name)["Create View"] or ""
+    except QueryError as error:
+        if error.code not in _UNUSABLE_VIEW:
+            raise
+        return {Part.PARSED: "stale"}
+    # No server can create a view of a table, column or function that is gone, so a copy has a stand-in for it.
+    is_stale = any(code == str(_STALE_VIEW) for _, code, _ in server.query("SHOW WARNINGS"))
+    words = printed_tokens(statement)
+    return {
+        Part.PARSED: "stale" if is_stale else words,
+        Part.ALGORITHM: _after(words, "algorithm", "=")[:1],
+        Part.COLUMNS: words[words.index("view") : words.index("as")],
+        Part.BODY: sorted(set(_BEYOND_UTF8MB3.findall(statement))),
+    }
+
+
 def _routines(server: Queries, database: str) -> _Found:
     columns = f"ROUTINE_TYPE, ROUTINE_NAME, DTD_IDENTIFIER, {_SETTINGS}"
     for row in _select(server, "ROUTINES", "ROUTINE_SCHEMA", database, columns):
-        name = ObjectName(Kind(str(row["ROUTINE_TYPE"]).lower()), database, str(row["ROUTINE_NAME"]))
+        # Letter case means nothing in these names, and MySQL 5.7 may show a routine by the name of its last call.
+        name = ObjectName(Kind(str(row["ROUTINE_TYPE"]).lower()), database, str(row["ROUTINE_NAME"]).lower())
         yield name, {Part.RESULT: without_display_width(printed_tokens(row["DTD_IDENTIFIER"] or "")), **_settings(row)}
 
 
@@ -103,14 +163,9 @@ def _settings(row: _Record) -> _Parts:
     return {Part.DEFINER: row["DEFINER"], Part.SETTINGS: [modes, charsets]}
 
 
-def _text(server: Queries, name: ObjectName) -> _Parts | None:
-    """Return the parts of a program that the server keeps as they were typed; None if the program has just gone."""
-    try:
-        row = server.table(f"SHOW CREATE {name.kind.upper()} {quote_name(name.database)}.{quote_name(name.name)}")[0]
-    except QueryError as error:
-        if error.code in _GONE:
-            return None
-        raise QueryError(error.code, f"cannot read {name.label}: {error.text}") from error
+def _text(server: Queries, name: ObjectName) -> _Parts:
+    """Return the parts of a stored program that the server keeps as they were typed."""
+    row = _show_create(server, name)
     statement = row[_TEXT_COLUMNS.get(name.kind, f"Create {name.kind.title()}")] or ""
     if name.kind is Kind.FUNCTION:
         statement = _RETURNS.sub(" ", statement, count=1)
