@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kingbus_node.dbserver.dba.sql_dump.literals import hex_literal, literal
+from kingbus_node.dbserver.dba.sql_dump.literals import finish, hex_literal, literal
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING, Column, Table
 from kingbus_node.dbserver.dialect import quote, quote_name
@@ -18,7 +18,7 @@ from kingbus_node.dbserver.errors import QueryError
 _DEFAULT: Final = re.compile(rf"  {NAME} (?:{STRING}|[^'])*? DEFAULT ({STRING}|-?\d[\d.e+-]*)(?![^ ,])", re.DOTALL)
 _MEMBERS: Final = re.compile(rf"  {NAME} \w+\(((?:x?{STRING},?)+)\)", re.DOTALL)
 _MEMBER: Final = re.compile(f"x?{STRING}", re.DOTALL)
-_LOSSY: Final = re.compile("[?\udc80-\udcff]")
+_LOSSY: Final = re.compile("[?\udc80-\udcff]|^x'")  # MySQL 8 prints some bytes of a member with one digit
 _FOUR_BYTES: Final = re.compile("[\U00010000-\U0010ffff]")
 _SHORT_STRINGS: Final = ("char", "varchar", "binary", "varbinary", "enum", "set")
 _LOCK_WAIT: Final = 5  # seconds. DDL that waits for the dump's own lock would keep a second session out for ever
@@ -53,7 +53,7 @@ class ExactDefinitions:
             spelled = hex_literal(default)
         else:
             return line
-        exact = self._of_default(table, column, spelled)[0]
+        exact = finish(to_bytes(self._of_default(table, column, spelled)[0])).decode()
         return line if exact in ("", "NULL") else line[: found.start(1)] + exact + line[found.end(1) :]
 
     def _of_default(self, table: Table, column: Column, values: str) -> tuple[str, ...]:
@@ -73,10 +73,7 @@ class ExactDefinitions:
         members: list[str] = _MEMBER.findall(found[1])
         numbers = [index + 1 if column.kind == "enum" else 1 << index for index in range(len(members))]
         known = self._read_members(table, column, numbers)
-        exact = [
-            f"X'{known[number].hex()}'" if number in known and _LOSSY.search(member) else member
-            for number, member in zip(numbers, members, strict=True)
-        ]
+        exact = [_exact_member(member, known.get(number)) for number, member in zip(numbers, members, strict=True)]
         if unknown := [member for member in exact if _LOSSY.search(member)]:
             self._warn(
                 f"The server prints a member of {table}.{column.name} as {unknown[0]}, and no row has it. If that "
@@ -145,6 +142,13 @@ class ExactDefinitions:
                     expression = re.sub(r"\\([\\'])", r"\1", to_bytes(stored).decode().encode("latin-1").decode())
                     if _FOUR_BYTES.search(expression):
                         yield expression
+
+
+def _exact_member(printed: str, data: bytes | None) -> str:
+    if data is not None and _LOSSY.search(printed):
+        return f"X'{data.hex()}'"
+    is_invalid = printed.startswith("x") and len(printed) % 2 == 0
+    return "'?'" if is_invalid else printed
 
 
 def _number_and_bytes(value: str) -> str:

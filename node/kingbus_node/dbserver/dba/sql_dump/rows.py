@@ -12,7 +12,7 @@ from typing import Final
 from kingbus_node.dbserver.client.raw_result import RawResult
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.sql_dump import json_values
-from kingbus_node.dbserver.dba.sql_dump.literals import GEOMETRIES, literal, quote_bytes
+from kingbus_node.dbserver.dba.sql_dump.literals import GAP, GEOMETRIES, finish, literal, quote_bytes
 from kingbus_node.dbserver.dba.sql_dump.session import UTC, DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Column, Table
 from kingbus_node.dbserver.dba.sql_dump.time_zones import candidate_zones
@@ -21,7 +21,7 @@ from kingbus_node.dbserver.dialect import quote_name
 _STATEMENT: Final = 1 << 20  # bytes of rows in one statement, unless it has only one
 _MIN_PACKET: Final = 4 << 20  # the smallest default of max_allowed_packet, that of MySQL 5.7
 _GROWTH: Final = 4  # more than a value grows by as a literal
-_GAP: Final = b"\0"
+_BETWEEN_ROWS: Final = b"),("
 _MAX_LENGTHS: Final = {
     **dict.fromkeys(("text", "blob", "vector"), 1 << 16),
     **dict.fromkeys(("mediumtext", "mediumblob", "longtext", "longblob", "json", *GEOMETRIES), 1 << 32),
@@ -52,7 +52,8 @@ class RowWriter:
         self._max_inline = min(session.max_packet, _MIN_PACKET) // (_GROWTH * max(1, len(large)))
         self._apart = [column for column in large if _MAX_LENGTHS[column.kind] > self._max_inline]
         literals = ", ',', ".join(map(self._literal_or_gap, columns))
-        self._row = f"CONCAT({literals}, '')" if columns else "''"
+        # The first argument makes the result binary, so that no column is converted to another's character set.
+        self._row = f"CONCAT(CAST('' AS BINARY), {literals})" if columns else "''"
         self._batch: list[bytes] = []
         self._batch_bytes = 0
 
@@ -68,7 +69,7 @@ class RowWriter:
         result = self._select()
         while True:
             if rows := result.read_short_rows():
-                yield from self._add(rows)
+                yield from self._add(finish(_BETWEEN_ROWS.join(rows)), len(rows))
             if not result.next_row():
                 break
             yield from self._read_row(result)
@@ -117,10 +118,10 @@ class RowWriter:
 
     def _literal_or_gap(self, column: Column) -> str:
         if column.kind == "json":
-            return f"IF({column.name} IS NULL, 'NULL', X'{_GAP.hex()}')"
+            return f"IF({column.name} IS NULL, 'NULL', '{GAP}')"
         spelled = literal(column, self._session.dialect)
         if column in self._apart:
-            return f"IF(LENGTH({column.name}) > {self._max_inline}, X'{_GAP.hex()}', {spelled})"
+            return f"IF(LENGTH({column.name}) > {self._max_inline}, '{GAP}', {spelled})"
         return spelled
 
     def _read_row(self, result: RawResult) -> Iterator[bytes]:
@@ -150,25 +151,26 @@ class RowWriter:
             yield from _set_variables(pieces, length, variables)
             joined = b"CONCAT(%b)" % b",".join(variables[first:])
             fillings.append(b"CONVERT(%b USING utf8mb4)" % joined if is_json else joined)
+        row = finish(row)
         if fillings:
-            row = b"".join(part + filling for part, filling in zip(row.split(_GAP), [*fillings, b""], strict=True))
-        yield from self._add([row])
+            parts = zip(row.split(GAP.encode()), [*fillings, b""], strict=True)
+            row = b"".join(part + filling for part, filling in parts)
+        yield from self._add(row, 1)
         if variables:
             yield from self._flush()
             yield b"SET %b;\n" % b", ".join(b"%b = NULL" % name for name in variables)
 
-    def _add(self, rows: Sequence[bytes]) -> Iterator[bytes]:
-        size = sum(map(len, rows)) + len(b"),(") * len(rows)
+    def _add(self, rows: bytes, count: int) -> Iterator[bytes]:
+        size = len(rows) + len(_BETWEEN_ROWS)
         if self._batch_bytes + size > _STATEMENT:
             yield from self._flush()
-        self._batch += rows
+        self._batch.append(rows)
         self._batch_bytes += size
-        self.count += len(rows)
+        self.count += count
 
     def _flush(self) -> Iterator[bytes]:
         if self._batch:
-            # The client drops a carriage return before a line feed, and no value may look like a line of the dump.
-            values = b"),(".join(self._batch).replace(b"\n", b"\\n").replace(b"\r", b"\\r")
+            values = _BETWEEN_ROWS.join(self._batch)
             self._batch, self._batch_bytes = [], 0
             yield from (self._insert, values, b");\n")
 

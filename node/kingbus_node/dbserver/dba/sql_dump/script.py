@@ -16,7 +16,7 @@ from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
 from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Table, read_table
 from kingbus_node.dbserver.dba.sql_dump.time_zones import zone_condition
-from kingbus_node.dbserver.dba.sql_dump.views import View, read_view, write_views
+from kingbus_node.dbserver.dba.sql_dump.views import View, read_views, write_views
 from kingbus_node.dbserver.dialect import Options, quote_name
 from kingbus_node.dbserver.errors import QueryError
 
@@ -56,12 +56,12 @@ class DumpScript:
         self._sequences: list[tuple[str, str]] = []
         self._views: list[View] = []
         for database in self._databases:
-            for name, kind in session.texts(f"SHOW FULL TABLES FROM {quote_name(database)}"):
-                if kind == "VIEW":
-                    self._views.append(read_view(session, database, name))
-                elif kind == "SEQUENCE":
+            listed = session.texts(f"SHOW FULL TABLES FROM {quote_name(database)}")
+            self._views += read_views(session, database, [name for name, kind in listed if kind == "VIEW"])
+            for name, kind in listed:
+                if kind == "SEQUENCE":
                     self._sequences.append((database, name))
-                elif database != _SYSTEM or not name.startswith(_OWN_STATE):
+                elif kind != "VIEW" and not (database == _SYSTEM and name.startswith(_OWN_STATE)):
                     self._tables[database].append(name)
         self.warnings += (
             f"The view {view.database}.{view.name} names a table, column or function that is gone, so no server can "
@@ -122,9 +122,10 @@ class DumpScript:
 
     def _rows(self, table: Table, condition: str) -> Iterator[bytes]:
         name, before, after = quote_name(table.name), "", ""
-        if table.engine in ("myisam", "aria") and table.database != _SYSTEM and "SEQUENCE=" not in table.options:
+        engine = "sequence" if " SEQUENCE=1" in table.options else table.engine
+        if engine in ("myisam", "aria") and table.database != _SYSTEM:
             before, after = f"ALTER TABLE {name} DISABLE KEYS;\n", f"ALTER TABLE {name} ENABLE KEYS;\n"
-        elif table.engine == "innodb":
+        elif engine == "innodb":
             if self._session.dialect.loads_in_bulk:
                 before, after = "BEGIN;\n", "COMMIT;\n"
             if not self._updates_statistics or "STATS_AUTO_RECALC=0" in table.options:

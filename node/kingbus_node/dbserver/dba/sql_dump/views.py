@@ -16,10 +16,13 @@ from pymysql.constants import ER
 from kingbus_node.dbserver.dba.sql_dump.programs import as_created
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
 from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING
-from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.errors import QueryError
 
 _REFERENCE: Final = re.compile(rf"{STRING}|({NAME})(?:\.({NAME}))?(\(?)", re.DOTALL)
 _AS_DEFINER: Final = re.compile(rf"((?:{NAME}|[^`])*? SQL SECURITY )DEFINER ")
+_UNUSABLE_VIEW: Final = (ER.VIEW_INVALID, 1052, 1054, 1064, 1267, 1270, 1271)
+"""The errors of SHOW CREATE VIEW for a view whose names, syntax or collations no longer fit."""
 _GONE: Final = "`kingbus_stale_view`"
 
 
@@ -28,6 +31,7 @@ class View:
     database: str
     name: str
     shown: Mapping[str, str | None]  # its row of SHOW CREATE VIEW
+    query: str  # in UTF-8, and with each table's database
     is_stale: bool  # it names a table, column or function that is gone, so no server would create it
 
     @property
@@ -36,25 +40,44 @@ class View:
 
     @property
     def statement(self) -> str:
-        return self.shown["Create View"] or ""
+        return self.shown.get("Create View") or self.query
 
     def references(self) -> tuple[set[str], set[str]]:
         """Return the full names, in lower case, of all that it may select from, and of all that it may call."""
         tables: set[str] = set()
         functions: set[str] = set()
-        for first, second, call in _REFERENCE.findall(self.statement):
+        for first, second, call in _REFERENCE.findall(f"{self.query} {self.statement}"):
             name = f"{first}.{second}" if second else f"{quote_name(self.database)}.{first}"
             if call or second:
                 (functions if call else tables).add(name.lower())
         return tables, functions
 
 
-def read_view(session: DumpSession, database: str, name: str) -> View:
-    """Read a view. The session uses no database, so that all tables have full names. Raises ServerError."""
-    (shown,) = session.table(f"SHOW CREATE VIEW {quote_name(database)}.{quote_name(name)}")
-    is_stale = any(code == str(ER.VIEW_INVALID) for _, code, _ in session.query("SHOW WARNINGS"))
+def read_views(session: DumpSession, database: str, names: Sequence[str]) -> list[View]:
+    """Read views of one database. Raises ServerError."""
+    if not names:
+        return []
+    where = f"TABLE_SCHEMA = {quote(database)}"
+    rows = session.texts(
+        f"SELECT TABLE_SCHEMA, TABLE_NAME, VIEW_DEFINITION FROM information_schema.VIEWS WHERE {where}"
+    )
+    queries = {name: query for schema, name, query in rows if schema == database}
+    session.query(f"USE {quote_name(database)}")  # a server fails to show some views without it
+    views = [_read_view(session, database, name, queries.get(name, "")) for name in names]
+    session.query("USE information_schema")  # SHOW CREATE leaves out the current database's name
+    return views
+
+
+def _read_view(session: DumpSession, database: str, name: str, query: str) -> View:
+    try:
+        (shown,) = session.table(f"SHOW CREATE VIEW {quote_name(name)}")
+        is_stale = any(code == str(ER.VIEW_INVALID) for _, code, _ in session.query("SHOW WARNINGS"))
+    except QueryError as error:
+        if error.code not in _UNUSABLE_VIEW:
+            raise
+        shown, is_stale = {}, True
     session.release_tables()
-    return View(database, name, shown, is_stale)
+    return View(database, name, shown, query, is_stale)
 
 
 def write_views(session: DumpSession, views: Sequence[View], databases: Sequence[str]) -> Iterator[str]:
