@@ -158,6 +158,8 @@ def test_json_keeps_its_types(pair: Pair) -> None:
             *(f"CAST({value} AS JSON)" for value in ("1.50", "12345.60", "1.0", "-0e0", "NOW()", "'null'", "1e-300")),
             "JSON_ARRAY(100000000000000000000000, 18446744073709551615, JSON_ARRAY(), JSON_OBJECT(), '\\0\\\\')",
             *(f"JSON_ARRAY(RAND({seed}) * POW(10, {seed} - 30))" for seed in range(60)),
+            "JSON_ARRAY(CAST(1 AS UNSIGNED))",
+            "JSON_ARRAY(12345.67)",  # as long as a DOUBLE, both stored and printed
             """'{"plain": [1, 2.5, "text"]}'""",
         ]
     pair.run("CREATE TABLE t (j JSON)", "INSERT INTO t VALUES (NULL), " + ", ".join(f"({one})" for one in documents))
@@ -233,7 +235,7 @@ def test_views_and_programs_load(pair: Pair) -> None:
         "CREATE FUNCTION lost() RETURNS INT DETERMINISTIC RETURN 1",
         "CREATE VIEW of_lost AS SELECT lost()",
         "CREATE USER IF NOT EXISTS powerless",
-        "CREATE DEFINER = powerless VIEW denied AS SELECT id FROM t",
+        "CREATE DEFINER = powerless VIEW denied AS SELECT a, (SELECT MAX(id) FROM t) AS m FROM t ORDER BY 1",
         "ALTER TABLE t DROP gone",
         "DROP TABLE dropped",
         "DROP FUNCTION lost",

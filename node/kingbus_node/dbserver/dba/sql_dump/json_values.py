@@ -15,11 +15,12 @@ from decimal import Decimal
 from typing import Final
 
 from kingbus_node.dbserver.dba.sql_dump.literals import quote_bytes
-from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
 
 MAX_REBUILT: Final = 8 << 20
 """The length of text up to which a document is rebuilt. That takes up to twenty times as much memory."""
 
+_SAMPLE_ROWS, _SAMPLE_BYTES = 200, 4096
 _FRAGILE_NUMBER: Final = re.compile(
     rb"(?:^|[ \[])-?\d+(?:\.\d+0|\.\d+(?<=[\d.]{16})|(?:\.\d+)?e-?\d+|(?<=\d{19}))(?![^],}])"
 )
@@ -38,21 +39,30 @@ class _Node:
     keys: list[str] = field(default_factory=list)
 
 
-def types_query(column: str, dialect: Dialect) -> str:
+def types_query(session: DumpSession, table: str, column: str) -> str:
     """Return an expression that is NULL for most documents whose text says all. Otherwise it lists the types of all
-    values, or is '' if the server cannot.
+    values, or is '' if the server cannot. Raises ServerError.
+
+    Listing the types takes microseconds for each value. So it is done for a document whose stored size changes by
+    parsing, and for all if any of the first ones has types that neither text nor size show, as unsigned integers do.
     """
-    text = f"CAST({column} AS CHAR)"
-    if not dialect.has_json_table:
+    text, size = f"CAST({column} AS CHAR)", f"JSON_STORAGE_SIZE({column})"
+    if not session.dialect.has_json_table:
         return f"IF(CAST(CAST(CAST({text} AS JSON) AS CHAR) AS BINARY) <> CAST({text} AS BINARY), '', NULL)"
-    types = (
-        "SELECT GROUP_CONCAT(IFNULL(JSON_TYPE(kingbus_v), 'NULL') ORDER BY kingbus_n) FROM JSON_TABLE("
-        f"JSON_EXTRACT({column}, '$', '$**.*', '$**[*]'), '$[*]' "
-        "COLUMNS (kingbus_n FOR ORDINALITY, kingbus_v JSON PATH '$')) kingbus_values"
+    resized = f"{size} <> JSON_STORAGE_SIZE({text})"
+    hides_types = session.query(
+        f"SELECT 1 FROM (SELECT {column} FROM {table} LIMIT {_SAMPLE_ROWS}) sample WHERE IF({size} > {_SAMPLE_BYTES} "
+        f"OR {resized}, FALSE, {_types(column)} <> {_types(f'CAST({text} AS JSON)')}) LIMIT 1"
     )
-    # Listing the types takes microseconds for each value, so it is done only if parsing changes the stored size.
-    size = f"JSON_STORAGE_SIZE({column})"
-    return f"IF({size} <= {MAX_REBUILT} AND {size} <> JSON_STORAGE_SIZE({text}), ({types}), NULL)"
+    return f"IF({size} <= {MAX_REBUILT} AND {'TRUE' if hides_types else resized}, {_types(column)}, NULL)"
+
+
+def _types(document: str) -> str:
+    return (
+        "(SELECT GROUP_CONCAT(IFNULL(JSON_TYPE(kingbus_v), 'NULL') ORDER BY kingbus_n) FROM JSON_TABLE("
+        f"JSON_EXTRACT({document}, '$', '$**.*', '$**[*]'), '$[*]' "
+        "COLUMNS (kingbus_n FOR ORDINALITY, kingbus_v JSON PATH '$')) kingbus_values)"
+    )
 
 
 def rebuild(text: bytes, types: bytes | None) -> bytes | None:

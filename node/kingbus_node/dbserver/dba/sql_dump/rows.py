@@ -111,7 +111,7 @@ class RowWriter:
         values = [f"({condition})", f"IF({condition}, {self._row}, NULL)"] if condition else [self._row]
         for column in self._apart:
             if column.kind == "json":
-                values += [json_values.types_query(column.name, self._session.dialect), column.name]
+                values += [json_values.types_query(self._session, self._table.full_name, column.name), column.name]
             else:
                 values.append(f"IF(LENGTH({column.name}) > {self._max_inline}, {column.name}, NULL)")
         return self._session.start(f"SELECT {', '.join(values)} {self._from}")

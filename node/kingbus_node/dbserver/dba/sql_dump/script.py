@@ -16,7 +16,7 @@ from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
 from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Table, read_table
 from kingbus_node.dbserver.dba.sql_dump.time_zones import zone_condition
-from kingbus_node.dbserver.dba.sql_dump.views import View, read_views, write_views
+from kingbus_node.dbserver.dba.sql_dump.views import View, read_views, spread_staleness, write_views
 from kingbus_node.dbserver.dialect import Options, quote_name
 from kingbus_node.dbserver.errors import QueryError
 
@@ -63,6 +63,7 @@ class DumpScript:
                     self._sequences.append((database, name))
                 elif kind != "VIEW" and not (database == _SYSTEM and name.startswith(_OWN_STATE)):
                     self._tables[database].append(name)
+        self._views = spread_staleness(self._views)
         self.warnings += (
             f"The view {view.database}.{view.name} names a table, column or function that is gone, so no server can "
             "create it. The dump has its definition as a comment, and a stand-in that fails alike. Repair or drop it."

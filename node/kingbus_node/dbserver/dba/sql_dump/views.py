@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from pymysql.constants import ER
@@ -23,6 +23,15 @@ _REFERENCE: Final = re.compile(rf"{STRING}|({NAME})(?:\.({NAME}))?(\(?)", re.DOT
 _AS_DEFINER: Final = re.compile(rf"((?:{NAME}|[^`])*? SQL SECURITY )DEFINER ")
 _UNUSABLE_VIEW: Final = (ER.VIEW_INVALID, 1052, 1054, 1064, 1267, 1270, 1271)
 """The errors of SHOW CREATE VIEW for a view whose names, syntax or collations no longer fit."""
+_NAMES_ARE_GONE: Final = (
+    ER.BAD_DB_ERROR,
+    ER.NON_UNIQ_ERROR,
+    ER.BAD_FIELD_ERROR,
+    ER.NO_SUCH_TABLE,
+    ER.SP_DOES_NOT_EXIST,
+)
+_PARTS: Final = re.compile(rf"((?:{NAME}|[^`])*? VIEW (?:{NAME}\.?)+ AS )(.*?)((?: WITH \w+ CHECK OPTION)?)", re.DOTALL)
+_LOST_POSITION: Final = re.compile(r"(?: by |,)''(?![^ ,)])")
 _GONE: Final = "`kingbus_stale_view`"
 
 
@@ -75,9 +84,32 @@ def _read_view(session: DumpSession, database: str, name: str, query: str) -> Vi
     except QueryError as error:
         if error.code not in _UNUSABLE_VIEW:
             raise
-        shown, is_stale = {}, True
+        return View(database, name, {}, query, is_stale=True)
+    # That warning is not reliable if the definer is missing or lacks privileges, so try the query with our own.
+    try:
+        session.query(f"PREPARE kingbus_view FROM {quote(query)}")
+        is_stale = False
+    except QueryError as error:
+        is_stale = is_stale or error.code in _NAMES_ARE_GONE
     session.release_tables()
-    return View(database, name, shown, query, is_stale)
+    return View(database, name, _with_positions(shown, query), query, is_stale)
+
+
+def _with_positions(shown: Mapping[str, str | None], query: str) -> Mapping[str, str | None]:
+    """Take the query from information_schema if MariaDB has printed ORDER BY 1 as ORDER BY '', for such a definer."""
+    found = _PARTS.fullmatch(shown["Create View"] or "")
+    if found is None or len(_LOST_POSITION.findall(found[2])) <= len(_LOST_POSITION.findall(query)):
+        return shown
+    return {**shown, "Create View": f"{found[1]}{query}{found[3]}", "character_set_client": "utf8mb4"}
+
+
+def spread_staleness(views: Sequence[View]) -> list[View]:
+    """Return the views, of which those that select from a stale one are stale too."""
+    stale: set[str] = set()
+    for view in _in_order(views)[0]:
+        if view.is_stale or not stale.isdisjoint(view.references()[0]):
+            stale.add(view.full_name.lower())
+    return [replace(view, is_stale=view.is_stale or not stale.isdisjoint(view.references()[0])) for view in views]
 
 
 def write_views(session: DumpSession, views: Sequence[View], databases: Sequence[str]) -> Iterator[str]:
