@@ -1,4 +1,4 @@
-"""Backups in the archive: the output of a server's own backup tool, stored in objects of the archive's `format`.
+"""Backups in the archive: a dump or the output of a backup tool, stored in objects of the archive's `format`.
 
 ::
 
@@ -50,8 +50,8 @@ _T = TypeVar("_T")
 
 
 class BackupKind(StrEnum):
-    DUMP = "dump"  # SQL from mysqldump or mariadb-dump, which a client can load
-    COMMAND = "command"  # the output of any other tool
+    DUMP = "dump"  # SQL that the server's own client can load
+    COMMAND = "command"  # the output of any tool
 
 
 @dataclass(frozen=True, slots=True)

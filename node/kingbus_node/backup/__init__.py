@@ -1,1 +1,1 @@
-"""Taking and deleting backups. `archive.backups` stores them, and `provision.dump` runs the dump tool."""
+"""Taking and deleting backups. `archive.backups` stores them, and `provision.dump` takes the dump."""

@@ -1,4 +1,4 @@
-"""Takes a backup: streams a tool's output into the archive, and writes the manifest once the tool has succeeded."""
+"""Takes a backup: streams a dump or a command's output into the archive, and writes the manifest once it is whole."""
 
 from __future__ import annotations
 
@@ -46,12 +46,13 @@ class _Moment(NamedTuple):
 
 
 class _Running(NamedTuple):
-    """A tool that has started, and the least and the most GTIDs that its output has. Call `after` at the end."""
+    """A backup that has started, and the least and the most GTIDs that its output has. Call `after` at the end."""
 
     chunks: Iterator[bytes]
     before: ExecutedSet
     after: Callable[[], _Moment]
     anchor: Anchor | None = None  # if those do not say what it has
+    dump: Dump | None = None
 
 
 def create_backup(
@@ -97,12 +98,18 @@ def create_backup(
     running = _dump(catalog, end, login, address) if command is None else _command(command, login, address)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
     try:
-        with running as tool:
+        with running as output:
             started = time.time()
-            parts = store.write_parts(backup_id, _counted(tool.chunks, progress))
-            after = tool.after()
+            parts = store.write_parts(backup_id, _counted(output.chunks, progress))
+            after = output.after()
         if not parts.bytes:
             raise OperationError("the command wrote nothing: it must write the backup to its standard output")
+        fingerprint_parts = 0
+        if output.dump is not None:
+            assert output.dump.fingerprints is not None
+            fingerprint_parts = store.write_fingerprints(backup_id, output.dump.fingerprints).parts
+            for warning in output.dump.warnings:
+                warn(warning)
         is_ahead = not by_position and bool(compare(after.gtids, end).errant())
         backup = Backup(
             id=backup_id,
@@ -110,14 +117,15 @@ def create_backup(
             flavor=dialect.flavor,
             server=str(address),
             server_version=dialect.version_text,
-            gtids_before=tool.before.to_json(),
+            gtids_before=output.before.to_json(),
             gtids_after=after.gtids.to_json(),
             started=started,
             finished=time.time(),
             archive=catalog.parts[-1].name,
             history=end.metadata.reset_file,
-            position="" if tool.anchor is None else str(tool.anchor.position),
-            file_created=0 if tool.anchor is None else tool.anchor.created,
+            position="" if output.anchor is None else str(output.anchor.position),
+            file_created=0 if output.anchor is None else output.anchor.created,
+            fingerprint_parts=fingerprint_parts,
             binlog_filters=filters,
             ahead_from=end.index + 1 if is_ahead else 0,
             server_name=identity.name,
@@ -195,7 +203,7 @@ def _dump(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address
         anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)
         if anchor is not None:
             check_archive_history(catalog, end, login, address)  # again: the server may have been reset since
-        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: moment, anchor)
+        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: moment, anchor, dump)
 
 
 @contextlib.contextmanager

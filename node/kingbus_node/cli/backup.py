@@ -97,10 +97,10 @@ def _open_archive(path: Path, archive: str | None) -> ArchiveCatalog:
 def create(
     address: Address, command: str | None, defaults_file: Path | None, path: Path, archive: str | None, form: Format
 ) -> None:
-    """Dump a server into the archive, with mysqldump or mariadb-dump from PATH.
+    """Dump a server into the archive, with the fingerprints of its tables.
 
-    Commits wait for a moment while the dump starts. The backup counts only if the tool exits with 0, and if the dump
-    matches its position: DDL or a write to a table outside InnoDB during the dump makes the command fail.
+    Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL or a
+    write to a table outside InnoDB during the dump makes the command fail.
     """
     with _reporting_errors():
         from kingbus_node.backup.create import create_backup
@@ -249,7 +249,7 @@ def verify(
 )
 @archive_config_option
 def fetch(backup_id: str, file: Path | None, path: Path) -> None:
-    """Write out a backup as its tool produced it.
+    """Write out a backup: a dump's SQL, or the output of its --command.
 
     It exits with 1 at the first damaged or missing part, so use `set -o pipefail` in a pipeline.
     """
