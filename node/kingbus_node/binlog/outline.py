@@ -22,6 +22,7 @@ from kingbus_node.binlog.walk import Chunks, walk_events
 _TEXT: Final = 4096  # the bytes of a statement that count
 _ASCII_START: Final = re.compile(rb"[\x01-\x7f]*")
 """SHOW BINLOG EVENTS does not say in which character set a statement is, so only this much of it is compared."""
+_CONTROL: Final = (b"COMMIT", b"ROLLBACK", b"SAVEPOINT", b"XA ")  # a replica may write these itself, at its own time
 _MAX_EVENTS: Final = 32  # that count, of one transaction
 _EVENTS: Final = (*STATEMENT_EVENTS, EventType.ANNOTATE_ROWS, EventType.TABLE_MAP)
 
@@ -68,12 +69,14 @@ def read_outlines(chunks: Chunks) -> Iterator[Outline]:
     for transaction, events in groupby(walk_events(chunks, _EVENTS), lambda event: event.transaction):
         outline = Outline(MariadbGtid.parse(transaction.gtid))
         for event in islice(events, _MAX_EVENTS):
-            outline.times.add(event.timestamp)
             if event.type == EventType.TABLE_MAP:
                 name = mapped_name(b"".join(event.reader.rest())[DEFINITION_AT:])
                 outline.add_table(f"{name.database}.{name.table}")
             elif event.type == EventType.ANNOTATE_ROWS:
                 outline.add_text(event.reader.read_up_to(HEADER_LENGTH + _TEXT)[HEADER_LENGTH:])
+            elif (statement := Statement.read(event.reader)).data.startswith(_CONTROL):
+                continue
             else:
-                outline.add_statement(Statement.read(event.reader))
+                outline.add_statement(statement)
+            outline.times.add(event.timestamp)
         yield outline
