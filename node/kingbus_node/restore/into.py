@@ -139,6 +139,7 @@ class RestoreInto:
             lambda: plan.start.position,
             record,
             accept_differences=plan.request.accept_differences,
+            keep_login=record.spare,
         )
         if isinstance(plan.dump, PartialDump):
             set_mark(self._session, Mark.DIFFERS)
