@@ -34,6 +34,7 @@ from kingbus_node.provision.load import find_client
 from kingbus_node.provision.resume import resume_position
 from kingbus_node.provision.roles import Use, refuse_if_in_use
 from kingbus_node.provision.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
+from kingbus_node.provision.time_zone import check_replica_time_zone
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
 
@@ -82,7 +83,9 @@ def plan_replica(
     is_new = record is None and command is Command.ADD
     _check_server(session, variables, cluster, command, is_new=is_new)
     if record is not None and _can_continue(session, cluster, origin, record):
-        return ReplicaPlan(record, read_position(session))
+        position, at = read_position(session), resume_position(session, ReplicaChannel(session, default=True), record)
+        check_replica_time_zone(session, cluster, position, at)
+        return ReplicaPlan(record, position)
 
     server_id = choose_server_id(session, variables, cluster) if is_new else variables["server_id"]
     settings = {} if record is None else record.settings
@@ -93,11 +96,14 @@ def plan_replica(
     if origin.donor is None:
         dump, backup = _choose_backup(session, cluster, origin)
         find_client(session)
-        return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=FilePosition.match(backup.position))
+        at = FilePosition.match(backup.position)
+        check_replica_time_zone(session, cluster, backup.at_most, at)
+        return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=at)
     with first_login():
         donor = DbaSession(origin.login, origin.donor, session.observer, job=_donor_job(origin, cluster, command))
     stack.callback(donor.close)
     position, at = check_donor(donor, session, cluster)
+    check_replica_time_zone(session, cluster, position, at)
     record = next_record(str(origin.donor))
     obstacle = ""
     if origin.method is not Method.DUMP:
