@@ -13,10 +13,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus_node.dbserver.dba.databases import has_table
+from kingbus_node.dbserver.dba.grant_tables import may_reach_data
 from kingbus_node.dbserver.dialect import quote, quote_name
-from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.executor import Executor
-from kingbus_node.dbserver.facts.grants import Grants
 from kingbus_node.dbserver.queries import Queries
 
 _KEPT: Final = "mysql.kingbus_kept_accounts"
@@ -32,10 +31,6 @@ _PASSWORD_PLUGINS: Final = (
     "caching_sha2_password",
     "sha256_password",
 )
-_WITHOUT_DATA: Final = frozenset(
-    ("USAGE", "PROCESS", "RELOAD", "LOCK TABLES", "REPLICATION CLIENT", "BINLOG MONITOR", "SLAVE MONITOR")
-)
-"""The privileges that give no access to any table."""
 
 _Row = Mapping[str, str | None]
 
@@ -66,7 +61,7 @@ def read_own_accounts(server: Queries, administrators: Collection[str], *, has_c
         user, host = str(row["User"]), str(row["Host"])
         if user in administrators or not _authenticates(row):
             continue
-        if has_copy and (user, host) not in kept_before and _may_reach_data(server, user, host):
+        if has_copy and (user, host) not in kept_before and may_reach_data(server, user, host):
             continue
         found.append(OwnAccount(user, host, {table: _read_rows(server, table, user, host) for table in tables}))
     return found
@@ -125,15 +120,6 @@ def _authenticates(row: _Row) -> bool:
     plugin, secret, _ = _login(row)
     is_locked = _attributes(row).get("account_locked") in ("Y", True)
     return not is_locked and (bool(secret) or plugin not in _PASSWORD_PLUGINS)
-
-
-def _may_reach_data(server: Queries, user: str, host: str) -> bool:
-    try:
-        lines = [str(line) for (line,) in server.query(f"SHOW GRANTS FOR {quote(user)}@{quote(host)}")]
-    except QueryError:  # it is in the table, but not in effect
-        return True
-    granted = Grants.parse(lines).granted  # without roles, proxies, columns and routines
-    return len(granted) < len(lines) or any(grant.privileges - _WITHOUT_DATA for grant in granted)
 
 
 def _has_same_login(server: Queries, account: OwnAccount) -> bool:

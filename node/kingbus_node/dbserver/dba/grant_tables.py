@@ -6,6 +6,8 @@ from typing import Final
 
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.grants import Grants
 from kingbus_node.dbserver.queries import Queries
 
 FLUSH_PRIVILEGES: Final = "FLUSH LOCAL PRIVILEGES"
@@ -17,6 +19,10 @@ _COLUMNS: Final = {
     "REPLICATION CLIENT": "repl_client_priv",
 }
 """The columns of mysql.user that are not spelled like their privileges."""
+_WITHOUT_DATA: Final = frozenset(
+    ("USAGE", "PROCESS", "RELOAD", "LOCK TABLES", "REPLICATION CLIENT", "BINLOG MONITOR", "SLAVE MONITOR")
+)
+"""The privileges that give no access to any table."""
 
 
 def accounts_by_plugin(server: Queries) -> dict[str, tuple[str, int]]:
@@ -27,6 +33,16 @@ def accounts_by_plugin(server: Queries) -> dict[str, tuple[str, int]]:
         "SELECT plugin, MIN(CONCAT(user, '@', host)), COUNT(*) FROM mysql.user WHERE plugin <> '' GROUP BY plugin"
     )
     return {str(plugin): (str(first), int(count or 0)) for plugin, first, count in rows}
+
+
+def may_reach_data(server: Queries, user: str, host: str) -> bool:
+    """Return whether an account has any privilege or role that may give access to a table. Raises ServerError."""
+    try:
+        lines = [str(line) for (line,) in server.query(f"SHOW GRANTS FOR {quote(user)}@{quote(host)}")]
+    except QueryError:  # it is in the grant tables, but not in effect
+        return True
+    granted = Grants.parse(lines).granted  # without roles, proxies, columns and routines
+    return len(granted) < len(lines) or any(grant.privileges - _WITHOUT_DATA for grant in granted)
 
 
 def activate_accounts(session: DbaSession) -> None:
