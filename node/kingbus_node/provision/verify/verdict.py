@@ -1,0 +1,47 @@
+"""The result of comparing two running servers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from typing import TypeAlias
+
+from kingbus_node.dbserver.fingerprints import Difference, ObjectName
+
+
+class Outcome(StrEnum):
+    """The values appear in JSON."""
+
+    EQUAL = auto()
+    DIFFERENT = auto()
+    INCOMPLETE = auto()  # nothing was seen to differ, but not everything could be compared
+
+
+@dataclass(frozen=True, slots=True)
+class Uncompared:
+    """An object that may or may not differ."""
+
+    name: ObjectName
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.name.label} could not be compared: {self.reason}"
+
+
+Finding: TypeAlias = Difference | Uncompared
+
+
+@dataclass(slots=True)
+class Verdict:
+    differences: list[Difference] = field(default_factory=list)
+    uncompared: list[Uncompared] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)  # sentences on what was left out on purpose
+    tables: int = 0  # of the expected server, like the next two
+    rows: int = 0
+    objects: int = 0  # other than tables
+
+    @property
+    def outcome(self) -> Outcome:
+        if self.differences:
+            return Outcome.DIFFERENT
+        return Outcome.INCOMPLETE if self.uncompared else Outcome.EQUAL
