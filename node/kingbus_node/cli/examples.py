@@ -38,6 +38,7 @@ kingbus replicas add db3:3306 --from db2:3306 --user repl --password-file repl.p
 kingbus replicas forget 3e11fa47-71ca-11e1-9e33-c80aa9429562
 kingbus replicas kill 3e11fa47-71ca-11e1-9e33-c80aa9429562
 kingbus replicas list
+kingbus replicas verify db3:3306 --table 'shop.*'
 kingbus restore --config /etc/kingbus/kingbus.yaml --into new:3306 --until '2026-12-15 14:03:07'
 kingbus setup
 kingbus source prepare db1:3306 --candidate db2:3306

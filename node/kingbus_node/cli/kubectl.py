@@ -31,6 +31,7 @@ commands:
   status                    show the cluster's health, members, source and replicas
   replicas list             list the replicas; also: kill, forget
   replicas add HOST:PORT    fill an empty server, and point it at the cluster's Service
+  replicas verify HOST:PORT compare a replica's data with the source's
   leader show               show the leader; also: transfer [POD]
   source show               show the source; also: stop, start
   source prepare HOST:PORT  prepare the servers, and write the Secrets and the BinlogCluster that -c names
@@ -120,9 +121,10 @@ def _run(arguments: Sequence[str]) -> int:
         name = options.cluster or _fail("expected -c NAME, the name of the BinlogCluster to write")
         with _server_routes(kubectl):
             return _kingbus([*words, f"--kubernetes={name}"])
-    if command == "replicas add" or (command == "source rejoin" and not {"--rewind", "--rebuild"}.isdisjoint(words)):
+    is_repair = command == "source rejoin" and not {"--rewind", "--rebuild"}.isdisjoint(words)
+    if command in ("replicas add", "replicas verify") or is_repair:
         cluster = _find_cluster(kubectl, options.cluster)
-        if not any(word.partition("=")[0] == "--node" for word in words):
+        if command != "replicas verify" and not any(word.partition("=")[0] == "--node" for word in words):
             words.append(f"--node={cluster.service}")
         pod = cluster.leader if options.pod == "leader" else options.pod
         with _server_routes(kubectl):

@@ -1,7 +1,8 @@
-"""``kingbus replicas``: adds, lists, disconnects and forgets replicas."""
+"""``kingbus replicas``: adds, verifies, lists, disconnects and forgets replicas."""
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,12 +10,14 @@ from urllib.parse import quote
 
 import click
 
+from kingbus_node.binlog.table_names import split_pattern
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import FillOptions, fill_options
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, size, text
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.units import parse_duration
 
 REPLICA_COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
 _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent", "last seen", "node")
@@ -45,7 +48,7 @@ def _position_cells(replica: object) -> list[str]:
 
 @click.group()
 def replicas() -> None:
-    """Add, list, disconnect and forget the cluster's replicas."""
+    """Add, verify, list, disconnect and forget the cluster's replicas."""
 
 
 @replicas.command("add")
@@ -78,6 +81,63 @@ def add_replica(
         from kingbus_node.cli import replicas_add
     account = replicas_add.read_account(user, password_file, node_ca)
     replicas_add.add(client, server, account, fill, defaults_file, dry_run=dry_run)
+
+
+def _check_patterns(_context: click.Context, _option: click.Parameter, patterns: Sequence[str]) -> Sequence[str]:
+    try:
+        for pattern in patterns:
+            split_pattern(pattern)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+    return patterns
+
+
+@replicas.command("verify")
+@click.argument("server", metavar="HOST:PORT", type=ServerAddress())
+@click.option("--against", type=ServerAddress(), help="Compare with this server instead of the source.")
+@click.option(
+    "--table", "tables", metavar="PATTERN", multiple=True, callback=_check_patterns,
+    help="Only this table: shop.orders, 'shop.*', or orders in any database. * is the only wildcard. Repeatable.",
+)  # fmt: skip
+@defaults_file_option
+@click.option(
+    "--source-defaults-file", metavar="FILE", type=FILE,
+    help="An option file with a login on the source and on --against, if that differs from --defaults-file.",
+)  # fmt: skip
+@click.option(
+    "--timeout", type=parse_duration, metavar="DURATION", default="60s", show_default=True,
+    help="How long to wait for a server to catch up, and for each table that is too busy.",
+)  # fmt: skip
+@click.option(
+    "--clear-mark", is_flag=True,
+    help="If the server is equal, remove the mark that keeps it from being a candidate or a donor.",
+)  # fmt: skip
+@output_option
+@with_client
+def verify_replica(
+    client: AdminClient,
+    server: Address,
+    against: Address | None,
+    tables: Sequence[str],
+    defaults_file: Path | None,
+    source_defaults_file: Path | None,
+    timeout: float,
+    clear_mark: bool,
+    form: Format,
+) -> None:
+    """Compare a running replica with the source: its rows, definitions and accounts.
+
+    The command writes nothing, and holds up the source's writes to a table for at most a second at a time. It exits
+    with 0 if the servers are equal, with 1 if they differ, and with 3 if it could not compare everything.
+    """
+    if clear_mark and against is not None:
+        raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
+    with needs_node_extra():
+        from kingbus_node.cli import replicas_verify
+        from kingbus_node.provision.verify.replica import Request
+    request = Request(against, tables, timeout, clear_mark)
+    outcome = replicas_verify.verify(client, server, request, (defaults_file, source_defaults_file), form)
+    sys.exit(replicas_verify.EXIT_CODES[outcome])
 
 
 @replicas.command("list")

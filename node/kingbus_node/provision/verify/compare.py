@@ -101,8 +101,9 @@ class _Comparison:
     def _settle_rows(self) -> None:
         if not self._unsettled:
             return
+        self._servers.begin()
         originals, copies = list_tables(self._servers, self._unsettled.__contains__)
-        names = sorted(originals.types)  # the others have been dropped since
+        names = sorted(originals.types.keys() & copies.types.keys())  # the others have been dropped since
         for done, name in enumerate(names):
             self._servers.observer.progress("Checking again", done, len(names), "tables")
             check = RowCheck(self._servers, (originals, copies), name, self._unsettled[name])
@@ -144,5 +145,6 @@ class _Comparison:
 
 
 def _has_comparable_rows(finding: Finding) -> bool:
-    is_definition = isinstance(finding, Difference) and finding.kind is DifferenceKind.DEFINITION
-    return is_definition and isinstance(finding, Difference) and Part.COLUMNS not in finding.parts
+    if isinstance(finding, Uncompared):
+        return False
+    return finding.kind is DifferenceKind.DEFINITION and Part.COLUMNS not in finding.parts

@@ -152,6 +152,8 @@ class RowCheck:
             return True
         if lock is not None:
             self._is_busy = True
+            if not self._key and first.rows > _ROUND_ROWS:  # too long to read on the chance that no write is in flight
+                return False
             self._servers.begin()
         try:
             started = [side.snapshot.start(partial(self._sum, pieces, None)) for side in self._servers.sides]
@@ -176,7 +178,8 @@ class RowCheck:
         return first.tries < _STUBBORN or pairs[0].expected == pairs[0].actual
 
     def _next_pieces(self) -> list[_Piece]:
-        pieces, room = [], _ROUND_ROWS if self._has_snapshots else CHUNK_ROWS
+        pieces: list[_Piece] = []
+        room = _ROUND_ROWS if self._has_snapshots else CHUNK_ROWS
         for piece in self._pending[:_ROUND_RANGES]:
             room -= piece.rows
             if room < 0 and pieces:

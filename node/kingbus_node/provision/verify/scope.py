@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.binlog.table_names import TableName, TablePattern
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.fingerprints import Kind, ObjectName
 
 TableTest = Callable[[TableName], bool]
@@ -36,10 +36,6 @@ class Scope:
     def __contains__(self, name: ObjectName) -> bool:
         table = TableName(name.database, name.name)
         return self.is_everything or (name.kind is Kind.TABLE and all(test(table) for test in self.tests))
-
-
-def matching(patterns: Sequence[TablePattern]) -> TableTest:
-    return lambda name: any(pattern.may_match(name) for pattern in patterns)
 
 
 def replicated_by(filters: Mapping[str, str], *, ignore_case: bool) -> TableTest:
