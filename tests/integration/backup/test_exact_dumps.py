@@ -152,7 +152,7 @@ def test_json_keeps_its_types(pair: Pair) -> None:
         documents = ["""'{"a":  1.50, "a": "\\\\u00e9"}'"""]  # its JSON is text
     else:
         a = "JSON_ARRAY(1.5, JSON_OBJECT('k''\\n', 1e0, 'kk', JSON_ARRAY(TRUE, NULL)), DATE '2020-01-01')"
-        b = "JSON_OBJECT('c', CAST(X'ff00' AS BINARY), 'd', TIME '-1:02:03', 'e', '2020-01-01', '😀', 1.5e0)"
+        b = "JSON_OBJECT('c', _binary X'ff00', 'd', TIME '-1:02:03', 'e', '2020-01-01', '😀', 1.5e0)"
         documents = [
             f"JSON_OBJECT('a', {a}, 'b', {b})",
             *(f"CAST({value} AS JSON)" for value in ("1.50", "12345.60", "1.0", "-0e0", "NOW()", "'null'", "1e-300")),
@@ -165,8 +165,10 @@ def test_json_keeps_its_types(pair: Pair) -> None:
     pair.run("CREATE TABLE t (j JSON)", "INSERT INTO t VALUES (NULL), " + ", ".join(f"({one})" for one in documents))
     pair.copy_over()
     pair.assert_same("SELECT CAST(j AS CHAR) FROM t")
-    if pair.is_mysql_8:
-        paths = ("$", "$.a[0]", "$.a[2]", "$.b.c", "$.b.d", "$.b.e", '$.b."😀"', "$[0]")
+    if not pair.is_mariadb:
+        paths = ["$.a[2]", "$.b.c", "$.b.d", "$.b.e"]
+        if pair.is_mysql_8:  # 5.7 keeps only the digits of a number
+            paths += ["$", "$.a[0]", '$.b."😀"', "$[0]"]
         pair.assert_same("SELECT " + ", ".join(f"JSON_TYPE(j -> '{path}')" for path in paths) + " FROM t")
 
 
@@ -179,7 +181,7 @@ def test_generated_columns_keep_the_time_zone_of_their_writer(pair: Pair) -> Non
         "minutes INT AS (TIME_TO_SEC(ts) / 60) STORED COMMENT ')', note LONGTEXT)",
         *(
             statement
-            for zone in ("+09:00", "-08:00", "+05:45")
+            for zone in ("+09:00", "-08:00", "+05:45", "+12:50")
             for statement in (f"SET time_zone = '{zone}'", f"INSERT INTO mixed (ts) VALUES {hours}, (NULL)")
         ),
     )
@@ -195,6 +197,8 @@ def test_definitions_keep_emoji_and_exact_defaults(pair: Pair, user: str) -> Non
         "v VARCHAR(5) NOT NULL DEFAULT '😀', f FLOAT NOT NULL DEFAULT 1.2345678, b BINARY(2) DEFAULT X'ff00', "
         "d DOUBLE DEFAULT -2.2250738585072014e-308, c CHAR(1) CHARACTER SET cp1251 DEFAULT X'98')",
         "CREATE TABLE unused LIKE t",
+        "CREATE TABLE bytes (e ENUM('a', X'fe00') CHARACTER SET binary)",
+        "INSERT INTO bytes VALUES (2)",
         "INSERT INTO t (e, s) VALUES ('😀', '😀,😎'), ('why?', 'x')",
     )
     if pair.is_mariadb or pair.is_mysql_8:

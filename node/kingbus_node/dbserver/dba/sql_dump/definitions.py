@@ -53,24 +53,20 @@ class ExactDefinitions:
             spelled = hex_literal(default)
         else:
             return line
-        exact = finish(to_bytes(self._of_default(table, column, spelled)[0])).decode()
+        exact = finish(to_bytes(self._of_default(table, spelled))).decode()
         return line if exact in ("", "NULL") else line[: found.start(1)] + exact + line[found.end(1) :]
 
-    def _of_default(self, table: Table, column: Column, values: str) -> tuple[str, ...]:
-        """Evaluate expressions with DEFAULT(). That needs a row, which each flavor can make up in its own way. MySQL
-        5.7 then gives NULL for a column that cannot be NULL.
-        """
-        if self._session.dialect.is_mariadb:
-            one_row = f"(SELECT {column.name} FROM {table.full_name} LIMIT 1)"
-            return self._session.texts(f"SELECT {values} FROM (SELECT 1) a LEFT JOIN {one_row} b ON TRUE")[0]
-        rows = self._session.texts(f"SELECT {values} FROM {table.full_name} LIMIT 1")
-        return rows[0] if rows else self._session.texts(f"SELECT {values}, COUNT(*) FROM {table.full_name}")[0][:-1]
+    def _of_default(self, table: Table, expression: str) -> str:
+        """Evaluate an expression with DEFAULT(). As a constant condition, it is evaluated even if there is no row."""
+        self._session.query("SET @kingbus_default = NULL")
+        self._session.query(f"SELECT 1 FROM {table.full_name} WHERE (@kingbus_default := {expression}) <> '' LIMIT 1")
+        return self._session.value("SELECT @kingbus_default")
 
     def _with_members(self, table: Table, column: Column, line: str) -> str:
         found = _MEMBERS.match(line)
-        if found is None or not _LOSSY.search(found[1]):
+        members: list[str] = _MEMBER.findall(found[1]) if found else []
+        if found is None or not any(map(_LOSSY.search, members)):
             return line
-        members: list[str] = _MEMBER.findall(found[1])
         numbers = [index + 1 if column.kind == "enum" else 1 << index for index in range(len(members))]
         known = self._read_members(table, column, numbers)
         exact = [_exact_member(member, known.get(number)) for number, member in zip(numbers, members, strict=True)]
@@ -80,11 +76,7 @@ class ExactDefinitions:
                 "stands for an emoji, the dump lacks it: use an account that may set sql_log_bin and create "
                 "temporary tables."
             )
-        line = line[: found.start(1)] + ",".join(exact) + line[found.end(1) :]
-        # A default that could not be read must still be a member.
-        if (default := _DEFAULT.match(line)) and default[1] in members:
-            line = line[: default.start(1)] + exact[members.index(default[1])] + line[default.end(1) :]
-        return line
+        return line[: found.start(1)] + ",".join(exact) + line[found.end(1) :]
 
     def _read_members(self, table: Table, column: Column, numbers: list[int]) -> dict[int, bytes]:
         """Return the bytes of ENUM or SET members by their numeric values. Only a stored value shows them."""
@@ -101,7 +93,8 @@ class ExactDefinitions:
             except QueryError:  # the documented privileges do not allow that
                 rows = self._session.texts(f"SELECT DISTINCT {_number_and_bytes(column.name)} FROM {table.full_name}")
                 with contextlib.suppress(QueryError):  # it has no default
-                    rows.append(self._of_default(table, column, _number_and_bytes(f"DEFAULT({column.name})")))
+                    both = f"CONCAT_WS(' ', {_number_and_bytes(f'DEFAULT({column.name})')})"
+                    rows.append(self._of_default(table, both).partition(" ")[::2])
         values = {int(number): bytes.fromhex(data) for number, data in rows if number not in ("", "0")}
         if column.kind == "enum":
             return values

@@ -25,6 +25,10 @@ _FRAGILE_NUMBER: Final = re.compile(
     rb"(?:^|[ \[])-?\d+(?:\.\d+0|\.\d+(?<=[\d.]{16})|(?:\.\d+)?e-?\d+|(?<=\d{19}))(?![^],}])"
 )
 """A number with a trailing zero, an exponent, or more digits than MySQL's parser is sure to get right."""
+_ONLY_STRINGS: Final = "strings at "
+_QUOTED_TYPES: Final = re.compile(
+    r"(?P<DATE>\d+-\d+-\d+)|(?P<DATETIME>[\d-]+ [\d:.]+)|(?P<TIME>-?\d+:[\d:.]+)|(?P<BLOB>base64:.*)", re.DOTALL
+)
 _VARBINARY: Final = "base64:type15:"  # SQL has no literal for the other binary types
 _CASTS: Final = {"DATE": b"DATE", "TIME": b"TIME(6)", "DATETIME": b"DATETIME(6)"}
 
@@ -41,14 +45,17 @@ class _Node:
 
 def types_query(session: DumpSession, table: str, column: str) -> str:
     """Return an expression that is NULL for most documents whose text says all. Otherwise it lists the types of all
-    values, or is '' if the server cannot. Raises ServerError.
+    values, or on MySQL 5.7 the places of the true strings. Raises ServerError.
 
     Listing the types takes microseconds for each value. So it is done for a document whose stored size changes by
     parsing, and for all if any of the first ones has types that neither text nor size show, as unsigned integers do.
     """
     text, size = f"CAST({column} AS CHAR)", f"JSON_STORAGE_SIZE({column})"
     if not session.dialect.has_json_table:
-        return f"IF(CAST(CAST(CAST({text} AS JSON) AS CHAR) AS BINARY) <> CAST({text} AS BINARY), '', NULL)"
+        parsed = f"CAST({text} AS JSON)"
+        changes = f"{column} <> {parsed} OR CAST(CAST({parsed} AS CHAR) AS BINARY) <> CAST({text} AS BINARY)"
+        strings = f"JSON_SEARCH({_all_values(column)}, 'all', '%')"
+        return f"IF({changes}, CONCAT_WS('', '{_ONLY_STRINGS}', {strings}), NULL)"
     resized = f"{size} <> JSON_STORAGE_SIZE({text})"
     hides_types = session.query(
         f"SELECT 1 FROM (SELECT {column} FROM {table} LIMIT {_SAMPLE_ROWS}) sample WHERE IF({size} > {_SAMPLE_BYTES} "
@@ -60,9 +67,13 @@ def types_query(session: DumpSession, table: str, column: str) -> str:
 def _types(document: str) -> str:
     return (
         "(SELECT GROUP_CONCAT(IFNULL(JSON_TYPE(kingbus_v), 'NULL') ORDER BY kingbus_n) FROM JSON_TABLE("
-        f"JSON_EXTRACT({document}, '$', '$**.*', '$**[*]'), '$[*]' "
+        f"{_all_values(document)}, '$[*]' "
         "COLUMNS (kingbus_n FOR ORDINALITY, kingbus_v JSON PATH '$')) kingbus_values)"
     )
+
+
+def _all_values(document: str) -> str:
+    return f"JSON_EXTRACT({document}, '$', '$**.*', '$**[*]')"
 
 
 def rebuild(text: bytes, types: bytes | None) -> bytes | None:
@@ -73,12 +84,22 @@ def rebuild(text: bytes, types: bytes | None) -> bytes | None:
         root = _node(json.loads(text, parse_int=_number, parse_float=_number, object_pairs_hook=_object))
     except ValueError:  # bytes that are not UTF-8, for which there is no literal
         return None
-    if types:
-        for node, kind in zip(_in_order_of_types(root), types.decode().split(","), strict=True):
-            node.kind = kind
+    if types is not None:
+        _assign_types(list(_in_order_of_types(root)), types.decode(errors="replace"))
     if root.kind in ("OBJECT", "ARRAY"):
         return _spell(root)
     return b"JSON_EXTRACT(JSON_ARRAY(%b),'$[0]')" % _spell(root)
+
+
+def _assign_types(nodes: list[_Node], types: str) -> None:
+    if not types.startswith(_ONLY_STRINGS):
+        for node, kind in zip(nodes, types.split(","), strict=True):
+            node.kind = kind
+        return
+    strings = set(map(int, re.findall(r'"\$\[(\d+)\]"', types)))
+    for place, node in enumerate(nodes):
+        if node.kind == "STRING" and place not in strings and (found := _QUOTED_TYPES.fullmatch(node.text)):
+            node.kind = found.lastgroup or node.kind
 
 
 def _number(text: str) -> _Node:
@@ -137,5 +158,5 @@ def _spell(node: _Node) -> bytes:
     if kind in _CASTS:
         return b"CAST('%b' AS %b)" % (text, _CASTS[kind])
     if kind == "BLOB" and node.text.startswith(_VARBINARY):
-        return b"CAST(X'%b' AS BINARY)" % base64.b64decode(text[len(_VARBINARY) :]).hex().encode()
+        return b"_binary X'%b'" % base64.b64decode(text[len(_VARBINARY) :]).hex().encode()
     return quote_bytes(text)

@@ -15,12 +15,14 @@ from kingbus_node.dbserver.dba.sql_dump import json_values
 from kingbus_node.dbserver.dba.sql_dump.literals import GAP, GEOMETRIES, finish, literal, quote_bytes
 from kingbus_node.dbserver.dba.sql_dump.session import UTC, DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Column, Table
-from kingbus_node.dbserver.dba.sql_dump.time_zones import candidate_zones
+from kingbus_node.dbserver.dba.sql_dump.time_zones import candidate_zones, zone_name
 from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.errors import QueryError
 
 _STATEMENT: Final = 1 << 20  # bytes of rows in one statement, unless it has only one
 _MIN_PACKET: Final = 4 << 20  # the smallest default of max_allowed_packet, that of MySQL 5.7
 _GROWTH: Final = 4  # more than a value grows by as a literal
+_UNKNOWN_TIME_ZONE: Final = 1298
 _BETWEEN_ROWS: Final = b"),("
 _MAX_LENGTHS: Final = {
     **dict.fromkeys(("text", "blob", "vector"), 1 << 16),
@@ -54,6 +56,7 @@ class RowWriter:
         literals = ", ',', ".join(map(self._literal_or_gap, columns))
         # The first argument makes the result binary, so that no column is converted to another's character set.
         self._row = f"CONCAT(CAST('' AS BINARY), {literals})" if columns else "''"
+        self._further_values = [value for column in self._apart for value in self._values_apart(column)]
         self._batch: list[bytes] = []
         self._batch_bytes = 0
 
@@ -77,31 +80,38 @@ class RowWriter:
 
     def _rows_by_zone(self, condition: str) -> Iterator[bytes]:
         session = self._session
-        zones = candidate_zones(session.server_offset)
-        yield self._enter_zone(zones[0])
+        own_zone = zone_name(session.server_offset)
+        yield self._enter_zone(own_zone)
         if not session.query(f"SELECT 1 {self._from} WHERE NOT ({condition}) LIMIT 1"):
             yield from self._all_rows()
         else:
             is_written = bytearray(int(session.value(f"SELECT COUNT(*) {self._from}")))
-            for zone in zones:
-                if self.count < len(is_written):
-                    yield self._enter_zone(zone)
-                    yield from self._remaining_rows(condition, is_written)
+            for zone in candidate_zones(session.server_offset, len(is_written)):
+                if self.count == len(is_written):
+                    break
+                yield from self._rows_of_zone(zone, condition, is_written)
             self.unmatched = len(is_written) - self.count
             if self.unmatched:
-                yield self._enter_zone(zones[0])
-                yield from self._remaining_rows("TRUE", is_written)
+                yield from self._rows_of_zone(own_zone, "TRUE", is_written)
         yield self._enter_zone(UTC)
 
     def _enter_zone(self, zone: str) -> bytes:
         self._session.set_time_zone(zone)
         return f"SET time_zone = '{zone}';\n".encode()
 
-    def _remaining_rows(self, condition: str, is_written: bytearray) -> Iterator[bytes]:
+    def _rows_of_zone(self, zone: str, condition: str, is_written: bytearray) -> Iterator[bytes]:
         """Write the rows that meet the condition and are not marked yet, by their place in the table, and mark them."""
-        result, place = self._select(condition), 0
+        try:
+            setting = self._enter_zone(zone)
+        except QueryError as error:
+            if error.code != _UNKNOWN_TIME_ZONE:
+                raise
+            return
+        result, place, before = self._select(condition), 0, self.count
         while result.next_row():
             if place < len(is_written) and not is_written[place] and result.read_value() == b"1":
+                if self.count == before:
+                    yield setting
                 is_written[place] = True
                 yield from self._read_row(result)
             place += 1
@@ -109,12 +119,12 @@ class RowWriter:
 
     def _select(self, condition: str = "") -> RawResult:
         values = [f"({condition})", f"IF({condition}, {self._row}, NULL)"] if condition else [self._row]
-        for column in self._apart:
-            if column.kind == "json":
-                values += [json_values.types_query(self._session, self._table.full_name, column.name), column.name]
-            else:
-                values.append(f"IF(LENGTH({column.name}) > {self._max_inline}, {column.name}, NULL)")
-        return self._session.start(f"SELECT {', '.join(values)} {self._from}")
+        return self._session.start(f"SELECT {', '.join([*values, *self._further_values])} {self._from}")
+
+    def _values_apart(self, column: Column) -> list[str]:
+        if column.kind == "json":
+            return [json_values.types_query(self._session, self._table.full_name, column.name), column.name]
+        return [f"IF(LENGTH({column.name}) > {self._max_inline}, {column.name}, NULL)"]
 
     def _literal_or_gap(self, column: Column) -> str:
         if column.kind == "json":

@@ -14,20 +14,24 @@ from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING, Column, Tabl
 _FORMULA: Final = re.compile(rf"{NAME} (?:{STRING}|[^'])*? GENERATED ALWAYS AS \(", re.DOTALL)
 _TOKEN: Final = re.compile(rf"{STRING}|{NAME}|[()]", re.DOTALL)
 _USES_ZONE: Final = re.compile(r"\b(from_unixtime|unix_timestamp)\(")
-_WEST, _EAST, _HOUR = -12 * 60, 13 * 60, 60  # minutes; all releases take these offsets
+_HOUR: Final = 60
+_WEST, _EAST = -14 * _HOUR + 1, 14 * _HOUR  # minutes; only MySQL 8 takes the last hour at each end
+_FEW_ROWS: Final = 1000
 
 
-def candidate_zones(server_offset: int) -> list[str]:
-    """Return the offsets that clients may have used, the likely ones first. Between them, the two extremes give any
-    date that a time can have.
+def candidate_zones(server_offset: int, rows: int) -> list[str]:
+    """Return the offsets that clients may have used, the likely ones first. Each costs a scan of the table, so those
+    that no country has are only for a table of few `rows`.
     """
-    likely = [server_offset, 0, server_offset + _HOUR, server_offset - _HOUR, _EAST, _WEST]
-    offsets = dict.fromkeys([*likely, *range(_WEST, _EAST, _HOUR), *range(_WEST, _EAST, 15)])
-    return [
-        f"{'-' if minutes < 0 else '+'}{abs(minutes) // _HOUR:02}:{abs(minutes) % _HOUR:02}"
-        for minutes in offsets
-        if _WEST <= minutes <= _EAST or minutes == server_offset
-    ]
+    # Between them, the two extremes give nearly any date that a time can have.
+    likely = [server_offset, 0, server_offset + _HOUR, server_offset - _HOUR, 13 * _HOUR, -12 * _HOUR]
+    steps = (_HOUR, 15, 1) if rows <= _FEW_ROWS else (_HOUR, 15)
+    offsets = dict.fromkeys([*likely, *(minutes for step in steps for minutes in range(_EAST, _WEST - 1, -step))])
+    return [zone_name(minutes) for minutes in offsets]
+
+
+def zone_name(minutes: int) -> str:
+    return f"{'-' if minutes < 0 else '+'}{abs(minutes) // _HOUR:02}:{abs(minutes) % _HOUR:02}"
 
 
 def zone_condition(table: Table, lines: list[str]) -> str:

@@ -14,7 +14,7 @@ from typing import Final
 from pymysql.constants import ER
 
 from kingbus_node.dbserver.dba.sql_dump.programs import as_created
-from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
+from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import QueryError
@@ -85,14 +85,18 @@ def _read_view(session: DumpSession, database: str, name: str, query: str) -> Vi
         if error.code not in _UNUSABLE_VIEW:
             raise
         return View(database, name, {}, query, is_stale=True)
+    shown = _with_positions(shown, query)
     # That warning is not reliable if the definer is missing or lacks privileges, so try the query with our own.
-    try:
-        session.query(f"PREPARE kingbus_view FROM {quote(query)}")
-        is_stale = False
-    except QueryError as error:
-        is_stale = is_stale or error.code in _NAMES_ARE_GONE
+    if found := _PARTS.fullmatch(shown["Create View"] or ""):
+        text = f"CONVERT(X'{to_bytes(found[2]).hex()}' USING {shown['character_set_client']})"
+        try:
+            session.query(f"SET @kingbus_query = {text}")
+            session.query("PREPARE kingbus_view FROM @kingbus_query")
+            is_stale = False
+        except QueryError as error:
+            is_stale = is_stale or error.code in _NAMES_ARE_GONE
     session.release_tables()
-    return View(database, name, _with_positions(shown, query), query, is_stale)
+    return View(database, name, shown, query, is_stale)
 
 
 def _with_positions(shown: Mapping[str, str | None], query: str) -> Mapping[str, str | None]:
