@@ -148,9 +148,10 @@ def _parse_column(
     if kind in _TEXT_TYPES:
         collation = collation or (default_collations.get(charset, charset) if charset else table_collation)
         parts[Part.COLLATIONS].append([name, collation])
+    is_binary = kind in _BINARY_TYPES or collation == "binary"
     _take(attributes, "check", 1)
     if (default := _take_default(attributes)) not in ("", "null"):
-        is_plain = kind not in _BINARY_TYPES and _is_plain(default)
+        is_plain = not is_binary and _is_plain(default)
         parts[Part.DEFAULTS if is_plain else Part.EXPRESSIONS].append([name, default])
     column = Column(
         name,
@@ -162,9 +163,10 @@ def _parse_column(
         period_edge=attributes[attributes.index("row") + 1] if "row" in attributes else "",
     )
     data_type = item[1:end]
-    if not all(map(_is_plain, data_type)):
+    if kind in ("enum", "set") and (is_binary or not all(map(_is_plain, data_type))):
         parts[Part.EXPRESSIONS].append([name, *data_type])
-        data_type = [word if _is_plain(word) else "?" for word in data_type]
+        data_type = [kind, str(len(data_type))]
+    attributes.sort()  # versions print INVISIBLE and AUTO_INCREMENT in either order
     parts[Part.COLUMNS].append([name, column.charset, *without_display_width([*data_type, *attributes])])
     return column
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.dialect import quote, quote_name
-from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Kind, ObjectName, Part, Scope, digests
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot, read_pages
 from kingbus_node.dbserver.fingerprints.sql_text import (
@@ -37,6 +37,7 @@ _RETURNS: Final = re.compile(r"(?<=\)) RETURNS? [^\n]*\n")  # the server prints 
 _GONE: Final = (1146, 1305, 1360, 1539)  # the errors for a view, routine, trigger and event that does not exist
 _STALE_VIEW: Final = 1356
 _UNUSABLE_VIEW: Final = (_STALE_VIEW, 1052, 1054, 1064, 1267, 1270, 1271)  # names, syntax or collations no longer fit
+_NAMES_ARE_GONE: Final = (1049, 1052, 1054, 1146, 1305)
 _BEYOND_UTF8MB3: Final = re.compile(r"[\U00010000-\U0010ffff]")
 _TEXT_COLUMNS: Final = {Kind.TRIGGER: "SQL Original Statement"}
 
@@ -84,14 +85,23 @@ def _database(server: Queries, database: str) -> _Found:
 
 
 def _views(server: Queries, database: str) -> _Found:
+    for name, _ in server.query(f"SHOW FULL TABLES FROM {quote_name(database)} WHERE Table_type = 'VIEW'"):
+        yield ObjectName(Kind.VIEW, database, str(name)), {}
+
+
+def _view_text(server: Queries, name: ObjectName) -> _Parts:
+    """Return all parts of a view; none if it has just been dropped."""
     options = "CHECK_OPTION, SECURITY_TYPE"
-    for row in _select(server, "VIEWS", "TABLE_SCHEMA", database, f"TABLE_NAME, VIEW_DEFINITION, DEFINER, {options}"):
-        parts = {
-            Part.QUERY: _plain_query(printed_tokens(row["VIEW_DEFINITION"] or "")),
-            Part.OPTIONS: _values(row, options),
-            Part.DEFINER: row["DEFINER"],
-        }
-        yield ObjectName(Kind.VIEW, database, str(row["TABLE_NAME"])), parts
+    rows = server.table(
+        f"SELECT TABLE_NAME, VIEW_DEFINITION, DEFINER, {options} FROM information_schema.VIEWS "
+        f"WHERE TABLE_SCHEMA = {quote(name.database)} AND TABLE_NAME = {quote(name.name)}"
+    )
+    row = next((row for row in rows if row["TABLE_NAME"] == name.name), None)
+    if row is None:
+        return {}
+    query = row["VIEW_DEFINITION"] or ""
+    stored = {Part.QUERY: _plain_query(printed_tokens(query)), Part.OPTIONS: _values(row, options)}
+    return {**stored, Part.DEFINER: row["DEFINER"], **_parsed_view(server, name, query)}
 
 
 def _plain_query(words: Sequence[str]) -> list[str]:
@@ -112,7 +122,7 @@ def _plain_query(words: Sequence[str]) -> list[str]:
     return kept
 
 
-def _view_text(server: Queries, name: ObjectName) -> _Parts:
+def _parsed_view(server: Queries, name: ObjectName, query: str) -> _Parts:
     """Return the view as the server parses it now, and what information_schema lacks of it."""
     try:
         statement = _show_create(server, name)["Create View"] or ""
@@ -122,6 +132,11 @@ def _view_text(server: Queries, name: ObjectName) -> _Parts:
         return {Part.PARSED: "stale"}
     # No server can create a view of a table, column or function that is gone, so a copy has a stand-in for it.
     is_stale = any(code == str(_STALE_VIEW) for _, code, _ in server.query("SHOW WARNINGS"))
+    try:  # that warning is not reliable if the definer is missing or lacks privileges, so try with our own
+        server.query(f"PREPARE kingbus_view FROM {quote(query)}")
+        is_stale = False
+    except (QueryError, Refused) as error:
+        is_stale = is_stale or error.code in _NAMES_ARE_GONE
     words = printed_tokens(statement)
     return {
         Part.PARSED: "stale" if is_stale else words,

@@ -16,7 +16,7 @@ from typing import Final, Self, TypeVar
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT, ServerConnection
 from kingbus_node.dbserver.dialect import quote
-from kingbus_node.dbserver.errors import ServerError, Stopped
+from kingbus_node.dbserver.errors import Refused, ServerError, Stopped
 from kingbus_node.dbserver.queries import Queries, Row
 
 Tick = Callable[[int, int], None]
@@ -99,6 +99,10 @@ class Snapshot(Queries):
             self._connections = [stack.enter_context(contextlib.closing(connect())) for _ in self._locks]
             for connection, lock in zip(self._connections, self._locks, strict=True):
                 neutralize_session(connection)
+                if connection.dialect.is_mariadb:
+                    # Without this, it keeps its locks on tables until the snapshot ends, as it does for mariadb-dump.
+                    with contextlib.suppress(Refused):
+                        connection.query("SET SESSION sql_log_bin = 0")
                 connection.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
                 connection.query(f"DO GET_LOCK('{lock}', 0)")
                 connection.set_timeout(_STATEMENT_TIMEOUT)
