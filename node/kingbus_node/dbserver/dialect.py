@@ -268,6 +268,11 @@ class Dialect:
         return self.is_mariadb
 
     @property
+    def keeps_locks_after_savepoint(self) -> bool:
+        """Whether ROLLBACK TO SAVEPOINT keeps the metadata locks of a session that may write to the binlog."""
+        return self.is_mariadb
+
+    @property
     def has_data_dictionary(self) -> bool:
         """Whether InnoDB's catalogue has tables by their own names. Otherwise its INNODB_SYS views have file names."""
         return self._mysql_since(8)

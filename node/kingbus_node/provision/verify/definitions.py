@@ -64,7 +64,7 @@ def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> It
                 yield Uncompared(name, f"its definition seems to differ, but {servers.source.address} kept running DDL")
             return
         if pending:
-            servers.tick(_PAUSE)
+            servers.pause(_PAUSE)
         earlier = reading
 
 

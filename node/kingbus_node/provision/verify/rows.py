@@ -39,6 +39,7 @@ _MOST_NAMED: Final = 20  # differences in a table that are narrowed down to rows
 _MOST_LAG: Final = 0.4  # seconds. With more, a replica would not catch up during a lock
 _LONGEST_READ: Final = 0.8  # seconds, on the source, of a table whose writers wait for its readers
 _LONGEST_PAUSE: Final = 2.0
+_LAGS: Final = "it seems to differ, but replication lags by more than the time for which writes may be held up"
 _ER_TABLE_DEF_CHANGED: Final = 1412
 _AFTER_DDL: Final = (
     *(ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR, ER.BAD_FIELD_ERROR, ER.KEY_DOES_NOT_EXITS),
@@ -67,6 +68,7 @@ class RowCheck:
         self._may_use_key = True
         self._may_lock_table = servers.source.session.grants.has("LOCK TABLES", f"{name.database}.*")
         self._is_busy = False  # a lock on the table has failed
+        self._lagged = 0.0  # seconds spent waiting for a server that was too far behind for a lock
         self._obstacle = ""  # why the last round settled nothing
         self._is_different = False
         self._surplus = 0  # the rows that the copy has more
@@ -108,13 +110,16 @@ class RowCheck:
             if self._must_narrow and len(self._named) + len(self._wide) >= _MOST_NAMED:
                 self._obstacle = "so many rows differ that the rest was left out"
                 return False
+            if self._lagged > self._servers.patience:
+                self._obstacle = _LAGS
+                return False
             if has_advanced:
                 stuck_since, pause = None, 0.05
                 continue
             stuck_since = stuck_since or time.monotonic()
             if time.monotonic() - stuck_since > self._servers.patience:
                 return False
-            self._servers.tick(pause)
+            self._servers.pause(pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
 
     def _open(self) -> bool:
@@ -143,6 +148,8 @@ class RowCheck:
         """Read the first pending ranges. Return whether that has brought the first one closer to a result."""
         first, pieces = self._pending[0], self._next_pieces()
         lag = self._servers.begin()
+        if lag > _MOST_LAG:
+            self._lagged += lag
         lock = self._choose_lock(first, lag)
         if lock is not None and lock != table_lock(self._name.database, self._name.name):
             pieces = [first]
@@ -193,7 +200,7 @@ class RowCheck:
         if not first.tries:
             return None
         if lag > _MOST_LAG:
-            self._obstacle = f"replication lags by {lag:.1f} s, which is longer than writes may be held up"
+            self._obstacle = _LAGS
             return None
         can_lock_rows = self._has_snapshots and is_stubborn and first.rows <= _FEW_ROWS
         if can_lock_rows and self._must_narrow:

@@ -66,6 +66,7 @@ class Side:
     server: Server
     snapshot: Snapshot
     is_source: bool
+    keeps_locks: bool  # its snapshot holds up DDL on every table that it has read, and not only during the reading
 
 
 class Servers:
@@ -89,15 +90,21 @@ class Servers:
             read_variable(source.session, "gtid_mode") != GTIDS_ON
         )
         self.holder = cleanup.enter_context(closing(WriteHolder(source.connect)))
-        self.sides = [
-            Side(
-                server,
-                cleanup.enter_context(Snapshot(server.connect, tick=lambda *_: self.tick())),
-                is_source=server.identity.key == source.identity.key,
-            )
-            for server in compared
-        ]
+        self.sides = [self._open_side(server, cleanup) for server in compared]
         self.expected, self.actual = self.sides
+
+    def _open_side(self, server: Server, cleanup: ExitStack) -> Side:
+        snapshot = cleanup.enter_context(Snapshot(server.connect, tick=lambda *_: self.tick()))
+        may_log = snapshot.value("SELECT @@GLOBAL.log_bin AND @@SESSION.sql_log_bin") == "1"
+        keeps_locks = may_log and snapshot.dialect.keeps_locks_after_savepoint
+        return Side(server, snapshot, server.identity.key == self.source.identity.key, keeps_locks)
+
+    def pause(self, seconds: float) -> None:
+        """Give up the snapshots, so that they hold up no DDL, and wait."""
+        for side in self.sides:
+            if side.keeps_locks:
+                side.snapshot.begin()
+        self.tick(seconds)
 
     def tick(self, seconds: float = 0.0) -> None:
         """Wait for `seconds`, let the user interrupt the command, and keep the sessions alive."""
@@ -108,6 +115,7 @@ class Servers:
 
     def begin(self) -> float:
         """Begin both snapshots at or just after the source's present position. Return the seconds that this took."""
+        self.pause(0)
         started = time.monotonic()
         behind = self._begin_source()
         goal = read_binlog_end(self.source.session) if self._by_position else read_gtids(self.source.session).executed

@@ -19,6 +19,7 @@ from kingbus_node.dbserver.fingerprints.take import read_other_objects
 from kingbus_node.provision.verify.servers import Servers
 
 _SNAPSHOT_LIFETIME: Final = 30.0  # seconds. While a snapshot is open, its server cannot purge old row versions
+_LOCKING_LIFETIME: Final = 0.5  # the same for one on the source that `keeps_locks`: writers queue behind waiting DDL
 _LISTING_ATTEMPTS: Final = 10
 
 _T = TypeVar("_T")
@@ -65,6 +66,8 @@ class Survey:
         self._servers, self._scope = servers, scope
         self._findings = Findings(*(side.snapshot.dialect for side in servers.sides))
         self._begun = 0.0
+        is_locking = any(side.is_source and side.keeps_locks for side in servers.sides)
+        self._lifetime = _LOCKING_LIFETIME if is_locking else _SNAPSHOT_LIFETIME
         self.suspect_rows: dict[ObjectName, SuspectRows] = {}
         self.unreadable: list[ObjectName] = []
         self.equal_rows = 0
@@ -133,7 +136,7 @@ class Survey:
             copy.wait(earlier)  # a slower replica must not fall far behind, or renewing the snapshots would take long
         done, total = self._servers.expected.snapshot.progress
         self._servers.observer.progress("Comparing", done, total, "tables")
-        if time.monotonic() - self._begun > _SNAPSHOT_LIFETIME:
+        if time.monotonic() - self._begun > self._lifetime:
             for side in self._servers.sides:
                 side.snapshot.query("DO 0")  # returns after the reads that were started
             self._begin()
