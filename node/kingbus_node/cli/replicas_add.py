@@ -17,7 +17,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
 from kingbus_node.cli.cluster_binlogs import ApiBinlogs
 from kingbus_node.cli.fill_options import FillOptions
-from kingbus_node.cli.output import field, items
+from kingbus_node.cli.output import Format, field, items, print_result, printable
 from kingbus_node.cli.provision import log_in, provisioning
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.config.schema import ArchiveSettings
@@ -29,6 +29,7 @@ from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.replica import NewReplica
 from kingbus_node.provision.replica_plan import Method, Origin
+from kingbus_node.provision.report import FillReport
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.store.state import LogState
 from kingbus_node.util import text_files
@@ -42,6 +43,7 @@ def add(
     account: ReplicationAccount,
     options: FillOptions,
     defaults_file: Path | None,
+    form: Format = "table",
     *,
     dry_run: bool,
 ) -> None:
@@ -54,9 +56,15 @@ def add(
             session = log_in(logins, server, observer, "--source-defaults-file", Job.FILL)
         with closing(session):
             cluster = read_cluster(client, options.nodes)
-            is_new = NewReplica(session, cluster, read_origin(client, session, cluster, options)).add(account)
-    if not dry_run:
-        click.echo(f"{server} {'is' if is_new else 'already is'} a replica of the cluster, and has caught up.")
+            report = NewReplica(session, cluster, read_origin(client, session, cluster, options)).add(account)
+    if dry_run:
+        return
+    result = {"server": str(server), "action": "unchanged" if report is None else "added"}
+    lines = [
+        *(() if report is None else report.lines()),
+        f"{server} {'already is' if report is None else 'is'} a replica of the cluster, and has caught up.",
+    ]
+    print_result(result | (report or FillReport()).to_json(), form, "\n".join(map(printable, lines)))
 
 
 def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAccount:

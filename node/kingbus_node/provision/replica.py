@@ -24,6 +24,15 @@ from kingbus_node.dbserver.dba.settings import (
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events, set_status
 from kingbus_node.provision import journal
+from kingbus_node.dbserver.markers import read_marks
+from kingbus_node.provision.clone_proof import compare_with_donor
+from kingbus_node.provision.marking import describe_mark
+from kingbus_node.provision.own_accounts import put_back_accounts
+from kingbus_node.provision.own_extensions import install_again
+from kingbus_node.provision.own_parts import OwnParts
+from kingbus_node.provision.report import CopyDiffersError, FillReport, Proof
+from kingbus_node.provision.verify.servers import Endpoint
+from kingbus_node.util.addresses import Address
 from kingbus_node.provision.attach import (
     ReplicationAccount,
     attach,
@@ -53,8 +62,8 @@ class NewReplica:
         self._observer = session.observer
         self._source_variables = stored_variables(cluster.state.metadata)
 
-    def add(self, account: ReplicationAccount) -> bool:
-        """Fill an empty server, and let it catch up. Return False if it already was a replica."""
+    def add(self, account: ReplicationAccount) -> FillReport | None:
+        """Fill an empty server, and let it catch up. Return None if it already was a replica."""
         session, cluster = self._session, self._cluster
         session.lock()
         check_account(session, cluster, account)
@@ -63,11 +72,15 @@ class NewReplica:
                 remedy = "To make it a full replica, empty it first"
                 raise OperationError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
             catch_up(session, cluster)
-            return False
+            for mark in read_marks(session):
+                self._observer.note(f"{session.address} {describe_mark(session, mark)}. {mark.remedy(session.address)}.")
+            return None
         plan = self._fill(Command.ADD, lambda: None)
         with self._final_accounts():
             attach(session, cluster, account, self._start_position(plan))
             catch_up(session, cluster)
+            self.compare_clone()
+            report = FillReport.read(session)
             self._observer.step("Delete the journal")
             run_while_read_only(session, *journal.delete(session))
             variables = session.variables()
@@ -78,11 +91,11 @@ class NewReplica:
                 f"{session.address} has {name}={variables[name]!r} instead of {value!r}, so its data can come to "
                 "differ from the source's."
             )
-        return True
+        return report
 
     def rebuild(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
         """Replace a server's data, and return its GTIDs, unless this is a dry run. `before_changes` is called once all
-        checks have passed. The caller starts replication, and deletes the journal.
+        checks have passed. The caller starts replication, calls `compare_clone`, and deletes the journal.
         """
         session = self._session
         session.lock()
@@ -90,6 +103,24 @@ class NewReplica:
         with self._final_accounts():
             make_read_only(session)
         return session.after_changes(lambda: read_position(session))
+
+    def compare_clone(self) -> None:
+        """Compare a server that has caught up with its donor, if it is a clone that has yet to pass that."""
+        self._session.perform(self._compare_clone, lambda: self._observer.note("A clone is compared with its donor here."))
+
+    def _compare_clone(self) -> None:
+        session, origin = self._session, self._origin
+        report = FillReport.read(session)
+        if report.proof is Proof.DIFFERS and origin.accept_differences:
+            report.proof = Proof.ACCEPTED
+            report.save(session)
+        elif report.proof is Proof.DIFFERS:
+            raise CopyDiffersError(session.address, report)
+        elif report.proof is Proof.CLONED:
+            self._observer.step(f"Compare {session.address} with {report.origin}")
+            donor = Endpoint(origin.login, Address.parse(report.origin))
+            compare_with_donor(session, donor, report, accept_differences=origin.accept_differences)
+            catch_up(session, self._cluster)  # a comparison that was not possible must not hide an error there
 
     def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
         session = self._session
@@ -159,6 +190,13 @@ class NewReplica:
         session, donor, record = self._session, plan.donor, plan.record
         assert donor is not None
         self._observer.step(f"Clone {donor.address}, which is faster than a dump and keeps every bit")
+        own = OwnParts.remember(session, record.command, [self._origin.login.user])
+        if own.accounts:
+            self._observer.note(
+                f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
+                "put them back, so if it ends before the server has restarted, create them again."
+            )
+        session.run(FillReport().statement())
         try:
             clone(donor, session, record.command)
         except CloneFailedError as error:
@@ -173,7 +211,7 @@ class NewReplica:
                 Reason.LOAD,
             )
         record.phase, record.settings = Phase.LOADED, {}
-        return plan
+        return replace(plan, own_parts=own)
 
     def _load(self, plan: ReplicaPlan) -> None:
         """Load the plan's dump, if it has one, and turn the copy into a replica's."""
@@ -183,15 +221,18 @@ class NewReplica:
             wanted = {} if dump is None else loading_settings(session.variables(), self._source_variables)
             change_settings(session, record, wanted)
             if journal.restart_mark(session) or plan.clones:
-                session.run(*journal.UNMARK_RESTART)
+                cloned = [self._settle_clone(plan).statement()] if dump is None else []
+                session.run(*cloned, *journal.UNMARK_RESTART)
             if isinstance(dump, SqlDump):
                 self._observer.step(f"Load backup {dump.name}. It replaces the accounts")
-                replace_data(session, find_client(session), dump, lambda: plan.position, record)
+                self._replace_data(plan, dump, lambda: plan.position)
             elif dump is not None:
                 if plan.why_not_clone:
                     self._observer.note(f"A clone is not possible: {plan.why_not_clone.rstrip('.')}.")
                 self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
-                replace_data(session, find_client(session), dump.sql, dump.gtids, record)
+                report = self._replace_data(plan, dump.sql, dump.gtids)
+                # The load may have been that of an earlier run.
+                dump.at = session.after_changes(lambda: FilePosition.match(report.position), dump.at)
             set_position(session, record, _copy_position(plan))
             self._settle(plan)
             self._forget_filtered()
@@ -201,6 +242,28 @@ class NewReplica:
                 self._change_back(record)
             raise
         self._change_back(record)
+
+    def _replace_data(self, plan: ReplicaPlan, dump: SqlDump, gtids: Callable[[], ExecutedSet | str]) -> FillReport:
+        return replace_data(
+            self._session,
+            find_client(self._session),
+            dump,
+            gtids,
+            plan.record,
+            accept_differences=self._origin.accept_differences,
+            position=lambda: _copy_position(plan),
+            users=[self._origin.login.user],
+        )
+
+    def _settle_clone(self, plan: ReplicaPlan) -> FillReport:
+        """Give a clone back its own parts, unless an earlier run has cloned it, and return its report."""
+        session, own = self._session, plan.own_parts
+        report = FillReport(Proof.CLONED, str(self._origin.donor or self._cluster.source))
+        if own is not None:
+            report.kept_extensions = session.after_changes(lambda: install_again(session, own.extensions)) or []
+            kept = session.after_changes(lambda: put_back_accounts(session, own.accounts)) or []
+            report.kept_accounts = list(map(str, kept))
+        return report
 
     def _server_with_copy(self, plan: ReplicaPlan) -> DbaSession:
         """Return the server on which to look at the copied data. A dry run has made no copy, and goes by the donor."""

@@ -31,6 +31,8 @@ from kingbus_node.provision.donor import StreamedDump, check_donor
 from kingbus_node.provision.fill import FillJournal, Phase, SqlDump
 from kingbus_node.provision.journal import Command, restart_mark, unfinished_command
 from kingbus_node.provision.load import find_client
+from kingbus_node.provision.own_parts import OwnParts
+from kingbus_node.provision.report import FillReport, Proof
 from kingbus_node.provision.resume import resume_position
 from kingbus_node.provision.roles import Use, refuse_if_in_use
 from kingbus_node.provision.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
@@ -73,6 +75,7 @@ class ReplicaPlan:
     clones: bool = False
     why_not_clone: str = ""
     at: FilePosition | None = None  # the least position of a new copy, if GTIDs will not do
+    own_parts: OwnParts | None = None  # those that a clone has just deleted
 
 
 def plan_replica(
@@ -177,6 +180,7 @@ def _can_continue(session: DbaSession, cluster: ClusterView, origin: Origin, rec
     at = resume_position(session, ReplicaChannel(session, default=True), record)
     return (
         record.phase is not Phase.LOADING
+        and (origin.accept_differences or FillReport.read(session).proof is not Proof.DIFFERS)
         and (not record.position or (at is not None and cluster.by_position))
         and (not wanted or record.backup in ("", wanted))
         and not (record.phase is Phase.REPLAYING and cluster.find_filtered(session))
@@ -212,4 +216,9 @@ def _choose_backup(session: DbaSession, cluster: ClusterView, origin: Origin) ->
         "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "
         f"create`, or copy a running server, as with --from {cluster.source}"
     )
-    return choose_backup(origin.open_archive(), session, origin.backup, find_start, if_none)
+    catalog, earlier = origin.open_archive(), FillReport.read(session)
+    is_loaded = earlier.proof is Proof.LOADED or (earlier.proof is Proof.DIFFERS and origin.accept_differences)
+    if is_loaded and origin.backup is None:  # a newer backup is no reason to load again
+        with contextlib.suppress(OperationError):
+            return choose_backup(catalog, session, earlier.origin, find_start, if_none)
+    return choose_backup(catalog, session, origin.backup, find_start, if_none)

@@ -1,0 +1,35 @@
+"""Compares a clone with its donor. A clone has no fingerprints, and its donor has moved on by the time that it has
+restarted. So the two are compared as running servers, once the clone has caught up.
+"""
+
+from __future__ import annotations
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.provision.proof import conclude, leave_unproven
+from kingbus_node.provision.report import FillReport
+from kingbus_node.provision.verify.compare import compare_servers
+from kingbus_node.provision.verify.servers import Endpoint
+from kingbus_node.provision.verify.verdict import Outcome
+
+
+def compare_with_donor(session: DbaSession, donor: Endpoint, report: FillReport, *, accept_differences: bool) -> None:
+    """Put the result into `report`, and save that. If the two cannot be compared, as when the donor does not replicate,
+    mark the clone as not compared. Raises OperationError, such as CopyDiffersError, and ServerError.
+    """
+    clone = Endpoint(session.login, session.address)
+    try:
+        verdict = compare_servers(clone, donor, session.observer, on_wait=session.keep_alive)
+    except (OperationError, ServerError) as error:
+        if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
+            raise
+        leave_unproven(session, report, str(error))
+    else:
+        report.tables, report.objects = verdict.tables, verdict.objects
+        if verdict.outcome is Outcome.INCOMPLETE:
+            leave_unproven(session, report, str(verdict.uncompared[0]))
+        else:
+            differences = list(map(str, verdict.differences))
+            conclude(session, report, differences, verdict.differing_tables, accept_differences=accept_differences)
+    report.save(session)
