@@ -23,16 +23,8 @@ from kingbus_node.dbserver.dba.settings import (
 )
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events, set_status
-from kingbus_node.provision import journal
 from kingbus_node.dbserver.markers import read_marks
-from kingbus_node.provision.clone_proof import compare_with_donor
-from kingbus_node.provision.marking import describe_mark
-from kingbus_node.provision.own_accounts import put_back_accounts
-from kingbus_node.provision.own_extensions import install_again
-from kingbus_node.provision.own_parts import OwnParts
-from kingbus_node.provision.report import CopyDiffersError, FillReport, Proof
-from kingbus_node.provision.verify.servers import Endpoint
-from kingbus_node.util.addresses import Address
+from kingbus_node.provision import journal
 from kingbus_node.provision.attach import (
     ReplicationAccount,
     attach,
@@ -43,15 +35,23 @@ from kingbus_node.provision.attach import (
     stop_writes,
 )
 from kingbus_node.provision.clone import CloneFailedError, clone
+from kingbus_node.provision.clone_proof import compare_with_donor
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.donor import StreamedDump
 from kingbus_node.provision.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import end_earlier_load, find_client
+from kingbus_node.provision.marking import describe_mark
+from kingbus_node.provision.own_accounts import put_back_accounts
+from kingbus_node.provision.own_extensions import install_again
+from kingbus_node.provision.own_parts import OwnParts
 from kingbus_node.provision.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.provision.replica_plan import Method, Origin, ReplicaPlan, plan_replica
+from kingbus_node.provision.report import CopyDiffersError, FillReport, Proof
 from kingbus_node.provision.resume import resume_position, set_position
+from kingbus_node.provision.verify.servers import Endpoint
 from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.util.addresses import Address
 
 
 class NewReplica:
@@ -73,7 +73,9 @@ class NewReplica:
                 raise OperationError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
             catch_up(session, cluster)
             for mark in read_marks(session):
-                self._observer.note(f"{session.address} {describe_mark(session, mark)}. {mark.remedy(session.address)}.")
+                self._observer.note(
+                    f"{session.address} {describe_mark(session, mark)}. {mark.remedy(session.address)}."
+                )
             return None
         plan = self._fill(Command.ADD, lambda: None)
         with self._final_accounts():
@@ -106,7 +108,9 @@ class NewReplica:
 
     def compare_clone(self) -> None:
         """Compare a server that has caught up with its donor, if it is a clone that has yet to pass that."""
-        self._session.perform(self._compare_clone, lambda: self._observer.note("A clone is compared with its donor here."))
+        self._session.perform(
+            self._compare_clone, lambda: self._observer.note("A clone is compared with its donor here.")
+        )
 
     def _compare_clone(self) -> None:
         session, origin = self._session, self._origin

@@ -33,6 +33,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
+from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.decisions import (
     Obstacle,
     ReplicaAction,
@@ -159,6 +160,17 @@ def test_candidate_that_is_behind_can_be_promoted_and_protects_the_source():
 def test_only_candidate_is_promoted_however_far_behind_it_is():
     seen = observation({DB1: DOWN, DB2: BEHIND}, metadata=PROTECTED, mode="automatic", reader=RECONNECTING)
     assert (automatic_target(seen), requested_target(seen, None), requested_target(seen, DB2)) == (DB2, DB2, DB2)
+
+
+@pytest.mark.parametrize("mark", Mark)
+def test_marked_server_is_not_promoted_but_stays_a_replica(mark):
+    marked = replica_status(marks=(mark,))
+    seen = observation({DB1: DOWN, DB2: marked}, metadata=PROTECTED, mode="automatic", reader=RECONNECTING)
+    assert failover_obstacle(seen) is Obstacle.NO_CANDIDATE
+    with pytest.raises(CommandRejected, match=f"{mark.reason}.*kingbus replicas verify {DB2}"):
+        requested_target(seen, DB2)
+    fenced = observation({DB1: source_status(), DB2: replace(marked, access=FENCED)})
+    assert decide_replica(fenced, DB2, may_have_clients=False).action is ReplicaAction.MAKE_READ_ONLY
 
 
 def test_candidate_that_is_not_behind_is_preferred():
