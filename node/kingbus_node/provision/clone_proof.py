@@ -5,6 +5,7 @@ restarted. So the two are compared as running servers, once the clone has caught
 from __future__ import annotations
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.provision.proof import conclude, leave_unproven
@@ -12,15 +13,22 @@ from kingbus_node.provision.report import FillReport
 from kingbus_node.provision.verify.compare import compare_servers
 from kingbus_node.provision.verify.servers import Endpoint
 from kingbus_node.provision.verify.verdict import Outcome
+from kingbus_node.util.addresses import Address
 
 
-def compare_with_donor(session: DbaSession, donor: Endpoint, report: FillReport, *, accept_differences: bool) -> None:
+def compare_with_donor(
+    session: DbaSession, login: Login, source: Address, report: FillReport, *, accept_differences: bool
+) -> None:
     """Put the result into `report`, and save that. If the two cannot be compared, as when the donor does not replicate,
-    mark the clone as not compared. Raises OperationError, such as CopyDiffersError, and ServerError.
+    mark the clone as not compared. `login` is an account of the cluster's `source`. Raises OperationError, such as
+    CopyDiffersError, and ServerError.
     """
-    clone = Endpoint(session.login, session.address)
+    clone, donor = Endpoint(session.login, session.address), Address.parse(report.origin)
+    against = None if donor == source else Endpoint(login, donor)
     try:
-        verdict = compare_servers(clone, donor, session.observer, on_wait=session.keep_alive)
+        verdict = compare_servers(
+            clone, Endpoint(login, source), session.observer, against=against, on_wait=session.keep_alive
+        )
     except (OperationError, ServerError) as error:
         if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
             raise
@@ -30,6 +38,6 @@ def compare_with_donor(session: DbaSession, donor: Endpoint, report: FillReport,
         if verdict.outcome is Outcome.INCOMPLETE:
             leave_unproven(session, report, str(verdict.uncompared[0]))
         else:
-            differences = list(map(str, verdict.differences))
-            conclude(session, report, differences, verdict.differing_tables, accept_differences=accept_differences)
+            report.remarks = verdict.notes
+            conclude(session, report, verdict.differences, accept_differences=accept_differences)
     report.save(session)

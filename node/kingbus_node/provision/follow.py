@@ -25,6 +25,9 @@ _ADVICE: Final = {
         "from after this transaction, or a physical one"
     ),
     1146: "If that is a temporary table that was open during the backup, use an older backup",  # ER_NO_SUCH_TABLE
+    1396: (  # ER_CANNOT_USER
+        "If that account is in mysql.kingbus_kept_accounts, drop it there after SET sql_log_bin = 0, and run this again"
+    ),
     1397: "If that XA transaction was prepared during the backup, use an older backup",  # ER_XAER_NOTA
 }
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.dba.errors import OperationError
@@ -10,6 +10,7 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.fingerprints import (
     Comparison,
+    Difference,
     Fingerprints,
     Kind,
     ObjectName,
@@ -47,9 +48,7 @@ def compare_load(session: DbaSession, report: FillReport, expected: Fingerprints
         *filter(None, [describe_not_compared(result)]),
         *(f"The objects that need {name} were not compared: {session.login.user} lacks it." for name in sorted(unseen)),
     ]
-    names = (difference.name for difference in result.differences)
-    tables = [(name.database, name.name) for name in names if name.kind is Kind.TABLE]
-    conclude(session, report, list(map(str, result.differences)), tables, accept_differences=accept_differences)
+    conclude(session, report, result.differences, accept_differences=accept_differences)
 
 
 def _compare(session: DbaSession, expected: Fingerprints, hidden: Iterable[Kind], kept: Iterable[str]) -> Comparison:
@@ -70,19 +69,19 @@ def _compare(session: DbaSession, expected: Fingerprints, hidden: Iterable[Kind]
 def conclude(
     session: DbaSession,
     report: FillReport,
-    differences: list[str],
-    tables: list[tuple[str, str]],
+    differences: Sequence[Difference],
     *,
     accept_differences: bool,
 ) -> None:
-    """Put a comparison's result into `report`, and mark a server that differs in `tables` or other objects. Unless
-    that is accepted, save the report and raise CopyDiffersError. Raises ServerError.
+    """Put a comparison's result into `report`, and mark a server that differs. Unless that is accepted,
+    save the report and raise CopyDiffersError. Raises ServerError.
     """
-    report.differences = differences[:MAX_DIFFERENCES]
+    report.differences = list(map(str, differences[:MAX_DIFFERENCES]))
     if not differences:
         report.proof = Proof.EQUAL
         return
-    set_mark(session, Mark.DIFFERS, tables)
+    names = (difference.name for difference in differences)
+    set_mark(session, Mark.DIFFERS, {(name.database, name.name) for name in names if name.kind is Kind.TABLE})
     if accept_differences:
         report.proof = Proof.ACCEPTED
         return

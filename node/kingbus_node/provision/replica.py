@@ -49,9 +49,7 @@ from kingbus_node.provision.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.provision.replica_plan import Method, Origin, ReplicaPlan, plan_replica
 from kingbus_node.provision.report import CopyDiffersError, FillReport, Proof
 from kingbus_node.provision.resume import resume_position, set_position
-from kingbus_node.provision.verify.servers import Endpoint
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.util.addresses import Address
 
 
 class NewReplica:
@@ -122,8 +120,9 @@ class NewReplica:
             raise CopyDiffersError(session.address, report)
         elif report.proof is Proof.CLONED:
             self._observer.step(f"Compare {session.address} with {report.origin}")
-            donor = Endpoint(origin.login, Address.parse(report.origin))
-            compare_with_donor(session, donor, report, accept_differences=origin.accept_differences)
+            compare_with_donor(
+                session, origin.login, self._cluster.source, report, accept_differences=origin.accept_differences
+            )
             catch_up(session, self._cluster)  # a comparison that was not possible must not hide an error there
 
     def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
