@@ -61,9 +61,11 @@ def replicas() -> None:
 @defaults_file_option
 @fill_options
 @click.option("--dry-run", is_flag=True, help="Check everything and print the SQL, but change nothing.")
+@output_option
 @with_client
 def add_replica(
     client: AdminClient,
+    form: Format,
     server: Address,
     user: str,
     password_file: Path,
@@ -75,12 +77,15 @@ def add_replica(
     """Fill an empty server, and make it a read-only replica of the cluster.
 
     The data comes from the newest backup, or with --from from a running server. It includes the accounts, which
-    replace the server's own. The command ends when the server has caught up. After an interruption, run it again.
+    replace the server's own. The copy is compared with its original, and a difference is a failure. The command ends
+    when the server has caught up. After an interruption, run it again.
     """
+    if dry_run and form != "table":
+        raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     with needs_node_extra():
         from kingbus_node.cli import replicas_add
     account = replicas_add.read_account(user, password_file, node_ca)
-    replicas_add.add(client, server, account, fill, defaults_file, dry_run=dry_run)
+    replicas_add.add(client, server, account, fill, defaults_file, form, dry_run=dry_run)
 
 
 def _check_patterns(_context: click.Context, _option: click.Parameter, patterns: Sequence[str]) -> Sequence[str]:

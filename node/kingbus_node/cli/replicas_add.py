@@ -43,7 +43,7 @@ def add(
     account: ReplicationAccount,
     options: FillOptions,
     defaults_file: Path | None,
-    form: Format = "table",
+    form: Format,
     *,
     dry_run: bool,
 ) -> None:
