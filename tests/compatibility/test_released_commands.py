@@ -1,4 +1,4 @@
-"""The working tree restores the backups of a release, and finishes the commands that were killed in that release.
+"""The working tree and a release use each other's backups, and the tree finishes commands killed in the release.
 
 The release's own CLI writes the backups and the journals.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import sys
 from pathlib import Path
@@ -59,6 +60,10 @@ class Site(Shop):
     def __init__(self, pool, server_release, release):
         self.options = NO_GTIDS if server_release == MYSQL else {}
         super().__init__(pool, server_release, options=self.options)
+        # The release dumps these rows in the order of the index, and not as they are stored.
+        self.source.sql(
+            "CREATE TABLE shop.link (a INT, b INT, KEY (a, b))", "INSERT INTO shop.link VALUES (9, 1), (5, 2)"
+        )
         self.archive()
         if not self.is_mysql:
             keys, config = self.directory / "keys", yaml.safe_load(self.config.read_text())
@@ -108,7 +113,7 @@ def test_released_backup_is_restored_and_a_killed_restore_is_finished(site, rele
     assert f"Backup {site.backup} restores" in run(*KINGBUS, "archive", "verify", "--config", site.config).stdout
     kill_released(release, server, LOADING, arguments)
     assert site.restore(server, dry_run=True).dump.name == site.backup
-    site.restore(server)
+    assert "not compared" in " ".join(site.restore(server))
     assert_restored()
 
     server.sql("SET sql_log_bin = 0", "DROP DATABASE shop")
@@ -133,6 +138,44 @@ def test_killed_replicas_add_is_finished(site, release, pool, pattern):
     assert server.sql("SELECT @@max_allowed_packet, @@read_only") == [(16 << 20, 1)]
     assert server.sql(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") == []
     site.archive()
+
+
+@pytest.mark.long(but="mariadb")
+def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool, tmp_path):
+    config, bucket = tmp_path / "kingbus.yaml", tmp_path / "bucket"
+    access = ["--config", config, "--defaults-file", site.login]
+
+    def new(*arguments):
+        done = run(*KINGBUS, *arguments, *access, "-o", "json", env=site.environment, check=False)
+        assert done.stdout, done.stderr
+        return json.loads(done.stdout)
+
+    def old(*arguments):
+        return run(*KINGBUS, *arguments, env=released_environment(release, site.environment)).stdout
+
+    site.source.sql("ALTER TABLE shop.link ADD id SERIAL PRIMARY KEY")
+    try:
+        site.archive()
+        shutil.copytree(site.directory / "bucket", bucket, ignore=shutil.ignore_patterns(".*"))  # to prune a copy
+        config.write_text(site.config.read_text().replace(str(site.directory / "bucket"), str(bucket)))
+        made, sums = new("backup", "create", "--from", address(site.source))["id"], table_sums(site.source)
+    finally:
+        site.source.sql("ALTER TABLE shop.link DROP id")
+        site.archive()
+    spare = pool.server(site.release, site.options)
+    verified = new("backup", "verify", "--into", address(spare))
+    assert (verified["backup"], [line.split()[1] for line in verified["differences"]]) == (site.backup, ["shop.link"])
+    spare.kill()
+
+    listed = json.loads(old("backup", "list", "--config", config, "-o", "json"))["backups"]
+    assert [(item["id"], item["state"]) for item in listed] == [(key, "usable") for key in (site.backup, made)]
+    assert "no problems" in old("archive", "verify", "--config", config)
+    server = pool.server(site.release, site.options)
+    assert made in old("restore", "--into", address(server), *access)
+    assert table_sums(server) == sums
+    old("backup", "prune", "--keep", "1", "--config", config)
+    left = sorted(path.name for path in (bucket / "backup-parts").iterdir())
+    assert left == [f"{made}.00000000", f"{made}.fingerprints.00000000"]
 
 
 @pytest.mark.parametrize("server_release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])

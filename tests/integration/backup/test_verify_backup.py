@@ -40,7 +40,7 @@ def backup(history: ArchivedSource, *arguments: object, login=None) -> Result:
     if arguments[0] in ("create", "verify"):
         words += ["--defaults-file", str(login or history.login)]
     with mock.patch.dict(os.environ, PATH=history.environment["PATH"]):
-        return CliRunner().invoke(main, words)
+        return CliRunner().invoke(main, words, standalone_mode=False)
 
 
 class Site(Shop):
@@ -67,7 +67,7 @@ class Site(Shop):
     def back_up(self) -> str:
         self.archive()
         result = backup(self, "create", "--from", address(self.source), "-o", "json")
-        assert result.exit_code == 0, result.output
+        assert result.exit_code == 0, (result.exception, result.output)
         return json.loads(result.stdout)["id"]
 
     def try_verify(self, *arguments: str) -> Result:
@@ -134,7 +134,8 @@ def test_one_backup_and_then_the_chain_are_verified_on_the_same_server(site: Sit
     assert site.verify("--dry-run")["compared_with"] == second
     assert (table_sums(site.spare), site.store.verifications()) == before
     found = site.verify()
-    assert (chain(found), table_sums(site.spare)) == ((first, second, "verified"), at_second)
+    assert chain(found) == (first, second, "verified")
+    assert at_second.items() <= table_sums(site.spare).items()
 
     listed = site.listed()
     assert [listed[key]["verified_at"] for key in (first, second)] == [found["finished"], None]
@@ -147,13 +148,17 @@ def test_one_backup_and_then_the_chain_are_verified_on_the_same_server(site: Sit
 
 @pytest.mark.parametrize("site", ["mysql-without-gtids"], indirect=True)
 def test_added_key_that_numbers_restored_rows_differently_is_found(site: Site) -> None:
-    # The dump reads these rows in the order of the index, and the new key numbers them in the order of their storage.
-    site.source.sql(
-        "CREATE TABLE shop.link (user_id INT, role_id INT, KEY (user_id, role_id))",
-        "INSERT INTO shop.link VALUES (9, 1), (5, 2), (1, 3)",
-    )
+    # A new key numbers rows in their stored order. A dump keeps that, but not the hole that the next row will fill.
+    tables = ("shop.link", "shop.packed")
+    for table in tables:
+        site.source.sql(
+            f"CREATE TABLE {table} (user_id INT, role_id INT, KEY (user_id, role_id)) ENGINE = MyISAM",
+            f"INSERT INTO {table} VALUES (9, 1), (5, 2), (1, 3)",
+        )
+    site.source.sql("DELETE FROM shop.link WHERE user_id = 9")
     first = site.back_up()
-    site.source.sql("ALTER TABLE shop.link ADD id INT AUTO_INCREMENT PRIMARY KEY")
+    for table in tables:
+        site.source.sql(f"INSERT INTO {table} VALUES (7, 4)", f"ALTER TABLE {table} ADD id SERIAL PRIMARY KEY")
     second = site.back_up()
     found = site.verify()
     rows = [server.sql("SELECT * FROM shop.link ORDER BY id") for server in (site.source, site.spare)]

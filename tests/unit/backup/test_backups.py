@@ -29,6 +29,8 @@ from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli.app import main
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName, Part, digest
 from kingbus_node.restore.select_archive import open_archive
 
 FILES = ["one", "store", "one", "store", "file", "one", "store", "one", "store", "file", "one", "store", "one", "store"]
@@ -54,12 +56,14 @@ class Archive:
     def catalog(self) -> ArchiveCatalog:
         return open_archive(self.settings)
 
-    def add(self, gtids: int | str, **fields: object) -> str:
+    def add(self, gtids: int | str, fingerprints: Fingerprints | None = None, **fields: object) -> str:
         """Store a backup that has the first `gtids` transactions, or those GTIDs. Return its id."""
         at, text = next(self._clock), gtids_up_to(self.source, gtids) if isinstance(gtids, int) else gtids
         backup_id = new_backup_id(at)
         known = {"kind": BackupKind.DUMP, "gtids_before": text, "gtids_after": text, "archive": "a", "history": 0}
         known |= {"flavor": self.flavor} | self.store.write_parts(backup_id, PARTS)._asdict() | fields
+        if fingerprints is not None:
+            known["fingerprint_parts"] = self.store.write_fingerprints(backup_id, fingerprints).parts
         self.store.commit(Backup(backup_id, server="db:3306", server_version="1", started=at, finished=at, **known))
         return backup_id
 
@@ -123,6 +127,26 @@ def test_fetch_and_verify_notice_damage(make, tmp_path: Path, damage: str, key: 
     assert verified.exit_code == 1
     assert f"Problem: backup {bad} is damaged" in verified.stdout
     assert f"Backup {good} restores" in verified.stdout
+
+
+def test_fingerprints_of_several_parts_are_checked_and_deleted_with_their_backup(make, monkeypatch) -> None:
+    monkeypatch.setattr("kingbus_node.archive.backups.PART_BYTES", 200)
+    archive = make(key="ab" * 32)
+    tables = {
+        ObjectName.of_table("d", f"t{number}"): Fingerprint({Part.COLUMNS: digest(number)}) for number in range(50)
+    }
+    fingerprints = Fingerprints(Dialect(Flavor.MYSQL, "8.4.2"), tables)
+    flipped, incomplete, good, without = (*(archive.add(1, fingerprints) for _ in range(3)), archive.add(1))
+    assert archive.store.read_fingerprints(archive.store.get(good)) == fingerprints
+    assert archive.store.read_fingerprints(archive.store.get(without)) is None
+    assert b"kingbus-fingerprints" not in archive.part(f"{good}.fingerprints", 0).read_bytes()
+    flip_byte(archive.part(f"{flipped}.fingerprints", 2))
+    archive.part(f"{incomplete}.fingerprints", 1).unlink()
+    assert archive.states() == ["usable", "damaged", "usable", "usable"]
+    report = archive.run("archive", "verify").stdout
+    assert [f"backup {key} is damaged" in report for key in (flipped, incomplete, good)] == [True, True, False]
+    archive.run("backup", "prune", "--keep", 1)
+    assert len([*(archive.bucket / "backup-parts").iterdir()]) == len(PARTS)
 
 
 def test_fetch_refuses_unknown_id_and_existing_file(make) -> None:
