@@ -27,7 +27,9 @@ _OWN_STATE: Final = (
     *("ndb_apply_status", "ndb_schema", "wsrep_"),
 )
 """How the names of the system tables begin that describe one server and not its data. A copy keeps its own."""
-_ACCEPT_ALL: Final = "SET foreign_key_checks = 0, unique_checks = 0, sql_notes = 0, innodb_strict_mode = 0;\n"
+_ACCEPT_ALL: Final = (
+    "SET autocommit = 1, foreign_key_checks = 0, unique_checks = 0, sql_notes = 0, innodb_strict_mode = 0;\n"
+)
 _MYSQL_ACCEPT_ALL: Final = (
     "SET explicit_defaults_for_timestamp = 1;\n"
     "/*!80013 SET sql_require_primary_key = 0 */;\n"

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.raw_result import RawResult
+from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.queries import Queries, Row
 
 UTC: Final = "+00:00"
@@ -48,6 +50,9 @@ class DumpSession(Queries):
                 f"max_session_mem_used = {2**63 - 1}, max_recursive_iterations = 100000, "
                 "system_versioning_asof = DEFAULT"
             )
+            # Only then can `release_tables` work on a server with a binlog. The documented privileges do not allow it.
+            with contextlib.suppress(QueryError):
+                self.query("SET SESSION sql_log_bin = 0")
         if dialect.generates_primary_keys:
             self.query("SET SESSION show_gipk_in_create_table_and_information_schema = ON")
         self.server_offset = int(self.value("SELECT TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), NOW())"))
