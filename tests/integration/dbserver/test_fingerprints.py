@@ -443,6 +443,16 @@ def test_snapshot_keeps_its_rows_but_no_lock_on_a_table(bed):
     assert raised.value.code == 1412
 
 
+def test_snapshots_write_nothing_to_the_binlog(bed):
+    bed.sql("CREATE TABLE t (id INT)", "CREATE USER IF NOT EXISTS reader", "GRANT SELECT ON *.* TO reader")
+    before = bed.sql(bed.dialect.show_binlog_status)
+    with bed.snapshot("reader") as snapshot:  # an account that cannot turn the binlog off
+        for _ in range(2):
+            snapshot.begin()
+            take_fingerprints(snapshot)
+    assert bed.sql(bed.dialect.show_binlog_status) == before
+
+
 def test_interrupted_statement_ends_on_the_server(bed):
     def waiting():
         return bed.server.value("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE STATE LIKE '%metadata lock'")

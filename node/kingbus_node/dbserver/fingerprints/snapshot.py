@@ -132,6 +132,7 @@ class Snapshot(Queries):
             time.sleep(0.005)
         for connection in self._connections:
             connection.set_timeout(QUERY_TIMEOUT)  # there is no tick meanwhile
+            connection.query("ROLLBACK")  # at a commit, MariaDB would log the savepoint, as an errant transaction
             connection.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
             connection.query("SAVEPOINT unlocked")
             connection.set_timeout(_STATEMENT_TIMEOUT)
