@@ -23,16 +23,18 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.replica import NewReplica
-from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
+from kingbus_node.provision.report import FillReport, Proof
+from kingbus_node.rewind.obstacles import CannotRewindError
 from kingbus_node.rewind.progress import RejoinResult
 from kingbus_node.rewind.returning_server import ReturningServer
+from kingbus_node.rewind.source_comparison import SourceComparison
 from kingbus_node.rewind.steps import RejoinRun
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
@@ -84,57 +86,16 @@ class _LeaderClient:
         return True
 
 
-def run(client: AdminClient, options: RejoinOptions, form: Format) -> None:
-    """Rewind or rebuild the server, and print the result."""
-    server, started = options.server, time.monotonic()
-    with provisioning(server, dry_run=options.dry_run) as observer:
-        try:
-            result, refusal = _attempt(client, options, observer)
-        except Disconnected as error:  # the leader kills every session when it fences a server
-            observer.note(f"Trying once more: {error}.")
-            observer.check_interrupt(_FENCING_SECONDS)
-            result, refusal = _attempt(client, options, observer)
-    if form != "table":
-        fields = {"reason": refusal and refusal.obstacle.value, "seconds": round(time.monotonic() - started, 3)}
-        output.print_result({"server": str(server), **asdict(result), **fields}, form, "")
-    if refusal is not None:
-        click.ClickException(output.printable(str(refusal))).show()
-        raise click.exceptions.Exit(EXIT_CANNOT_REWIND)
-    if form == "table" and not options.dry_run:
-        click.echo(output.printable(_summary(server, result)))
+class _NewCopy:
+    """The `Copy` that the options choose. `report` is that of its comparison, once the server has caught up."""
 
+    def __init__(self, client: AdminClient, server: ReturningServer, options: RejoinOptions) -> None:
+        self._client, self._session, self._cluster, self._options = client, server.session, server.cluster, options
+        self.origin = str(options.fill.backup or options.fill.donor or "")
+        self.report = FillReport()
 
-def _attempt(
-    client: AdminClient, options: RejoinOptions, observer: Observer
-) -> tuple[RejoinResult, CannotRewindError | None]:
-    logins = [*map(Login.read, [options.defaults_file, *filter(None, [options.fill.source_defaults_file])])]
-    job = Job.FILL if options.rebuild else Job.REWIND
-    with closing(log_in(logins, options.server, observer, "--source-defaults-file", job)) as session:
-        cluster = read_cluster(client, options.fill.nodes)
-        server = ReturningServer(session, _LeaderClient(client, options.server), cluster)
-        rejoin = RejoinRun(server, options.account, options.save_dir)
-        try:
-            if options.rebuild:
-                _rebuild(client, session, cluster, rejoin, options)
-            else:
-                rejoin.rewind()
-        except CannotRewindError as error:
-            return replace(rejoin.result, action="refused"), _with_advice(error, options.server, cluster)
-    return rejoin.result, None
-
-
-def _with_advice(refusal: CannotRewindError, server: Address, cluster: ClusterView) -> CannotRewindError:
-    """Add the command that rebuilds the server. Without an archive, it has no backup to load."""
-    donor = "" if cluster.state.metadata.archive else f" --from {cluster.source}"
-    verb = "Or run" if refusal.obstacle is Obstacle.SETTINGS else "Run"  # that refusal has its own remedy
-    advice = f"{verb} `kingbus source rejoin {server} --rebuild{donor}`, which replaces its data"
-    return CannotRewindError(f"cannot rewind {server}: {refusal}. {advice}", refusal.obstacle)
-
-
-def _rebuild(
-    client: AdminClient, session: DbaSession, cluster: ClusterView, rejoin: RejoinRun, options: RejoinOptions
-) -> None:
-    def confirm() -> None:
+    def confirm(self) -> None:
+        options = self._options
         question = f"Delete all databases and accounts on {options.server}?"
         try:
             with interruptible():
@@ -143,25 +104,98 @@ def _rebuild(
             is_confirmed = False
         if not is_confirmed:
             raise OperationError(f"{options.server} was not rebuilt. To rebuild it without a question, add --yes")
-        session.tick()
+        self._session.tick()
 
-    def fill(before_changes: Callable[[], None]) -> ExecutedSet | None:
-        position = NewReplica(session, cluster, read_origin(client, session, cluster, options.fill)).rebuild(
-            before_changes
-        )
-        if position is not None and options.fill.source_defaults_file is not None:
-            session.reconnect(Login.read(options.fill.source_defaults_file))  # the copy has replaced the accounts
-            session.lock()
+    def fill(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
+        position, file = self._replica().rebuild(before_changes), self._options.fill.source_defaults_file
+        if position is not None and file is not None:
+            self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
+            self._session.lock()
         return position
 
-    rejoin.rebuild(fill, str(options.fill.backup or options.fill.donor or ""), confirm)
+    def is_rejected(self) -> bool:
+        return FillReport.read(self._session).proof is Proof.DIFFERS and not self._options.fill.accept_differences
+
+    def compare(self) -> None:
+        self._replica().compare_clone()
+        self.report = FillReport.read(self._session)
+
+    def _replica(self) -> NewReplica:
+        origin = read_origin(self._client, self._session, self._cluster, self._options.fill)
+        return NewReplica(self._session, self._cluster, origin)
 
 
-def _summary(server: Address, result: RejoinResult) -> str:
+@dataclass(frozen=True, slots=True)
+class _Outcome:
+    result: RejoinResult
+    report: FillReport
+    marks: tuple[Mark, ...] = ()
+    refusal: CannotRewindError | None = None
+
+
+def run(client: AdminClient, options: RejoinOptions, form: Format) -> None:
+    """Rewind or rebuild the server, and print the result."""
+    server, started = options.server, time.monotonic()
+    with provisioning(server, dry_run=options.dry_run) as observer:
+        try:
+            outcome = _attempt(client, options, observer)
+        except Disconnected as error:  # the leader kills every session when it fences a server
+            observer.note(f"Trying once more: {error}.")
+            observer.check_interrupt(_FENCING_SECONDS)
+            outcome = _attempt(client, options, observer)
+    result, refusal = outcome.result, outcome.refusal
+    if form != "table":
+        fields = {"reason": refusal and refusal.obstacle.value, "seconds": round(time.monotonic() - started, 3)}
+        output.print_result({"server": str(server), **asdict(result), **outcome.report.to_json(), **fields}, form, "")
+    if refusal is not None:
+        click.ClickException(output.printable(str(refusal))).show()
+        raise click.exceptions.Exit(EXIT_CANNOT_REWIND)
+    if form == "table" and not options.dry_run:
+        click.echo(output.printable(_summary(server, outcome)))
+
+
+def _attempt(client: AdminClient, options: RejoinOptions, observer: Observer) -> _Outcome:
+    logins = [*map(Login.read, [options.defaults_file, *filter(None, [options.fill.source_defaults_file])])]
+    job = Job.FILL if options.rebuild else Job.REWIND
+    with closing(log_in(logins, options.server, observer, "--source-defaults-file", job)) as session:
+        cluster = read_cluster(client, options.fill.nodes)
+        server = ReturningServer(session, _LeaderClient(client, options.server), cluster)
+        rejoin = RejoinRun(server, options.account, options.save_dir)
+        if options.rebuild:
+            copy = _NewCopy(client, server, options)
+            rejoin.rebuild(copy)
+            for line in () if options.dry_run else copy.report.lines():
+                observer.note(line)
+            return _Outcome(rejoin.result, copy.report, read_marks(session))
+        comparison = SourceComparison(server, logins[-1], accept_differences=options.fill.accept_differences)
+        try:
+            rejoin.rewind(comparison)
+        except CannotRewindError as error:
+            refusal = _with_advice(error, options.server, cluster, rejoin.result)
+            return _Outcome(replace(rejoin.result, action="refused"), comparison.report, refusal=refusal)
+        return _Outcome(rejoin.result, comparison.report, read_marks(session))
+
+
+def _with_advice(
+    refusal: CannotRewindError, server: Address, cluster: ClusterView, result: RejoinResult
+) -> CannotRewindError:
+    """Add the command that rebuilds the server. Without an archive, it has no backup to load."""
+    donor = "" if cluster.state.metadata.archive else f" --from {cluster.source}"
+    verb = "Or run" if refusal.has_remedy else "Run"
+    advice = f"{verb} `kingbus source rejoin {server} --rebuild{donor}`, which replaces its data"
+    return CannotRewindError(f"cannot rewind {server}: {refusal}.{_saved(result)} {advice}", refusal.obstacle)
+
+
+def _summary(server: Address, outcome: _Outcome) -> str:
+    result = outcome.result
     transactions = "transaction" if result.transactions == 1 else "transactions"
     done = {
         "rewound": f"Undid {result.transactions:,} {transactions} on {server}. It",
         "rebuilt": f"Rebuilt {server}. It",
     }.get(result.action, f"{server} has no errant transactions. It")
-    saved = "" if result.saved_to is None else f" Its errant transactions are in {result.saved_to}."
-    return f"{done} is a replica of the cluster, and has caught up.{saved}"
+    marked = "".join(f" It is no candidate: it {mark.reason}. {mark.remedy(server)}." for mark in outcome.marks[:1])
+    return f"{done} is a replica of the cluster, and has caught up.{_saved(result)}{marked}"
+
+
+def _saved(result: RejoinResult) -> str:
+    return "" if result.saved_to is None else f" Its errant transactions are in {result.saved_to}."

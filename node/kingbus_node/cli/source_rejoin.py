@@ -15,7 +15,7 @@ from kingbus_node.cli.output import Format, Report, output_option, show
 
 @click.command("rejoin")
 @click.argument("server", metavar="HOST:PORT")
-@click.option("--rewind", is_flag=True, help="First undo its errant transactions, if that can be done exactly.")
+@click.option("--rewind", is_flag=True, help="First undo its errant transactions, and then compare their tables.")
 @click.option("--rebuild", is_flag=True, help="First delete all its data, and fill it as `replicas add` does.")
 @click.option("--yes", is_flag=True, help="Rebuild it without asking.")
 @click.option("--dry-run", is_flag=True, help="Run the checks and print the SQL, but change nothing.")
@@ -48,12 +48,15 @@ def rejoin_source(
     """Make a former source, or another candidate, a replica of the cluster.
 
     A server with errant transactions needs --rewind or --rebuild. Both log in to it with --defaults-file, save those
-    transactions to a file, and wait until it has caught up. After an interruption, run the same command again. The exit
-    code is 3 if the server cannot be rewound.
+    transactions to a file, wait until it has caught up, and compare its data. After an interruption, run the same
+    command again. The exit code is 3 if the server cannot be rewound, or differs from the source after the undo.
     """
     if rewind and rebuild:
         raise click.UsageError("give --rewind or --rebuild, not both")
-    if not rebuild and fill != FillOptions(nodes=fill.nodes):
+    shared = FillOptions(
+        source_defaults_file=fill.source_defaults_file, accept_differences=fill.accept_differences, nodes=fill.nodes
+    )
+    if not rebuild and fill != shared:
         raise click.UsageError("the options that choose a copy, such as --from and --backup, need --rebuild")
     if (user is None) != (password_file is None):
         raise click.UsageError("--user and --password-file need each other")
@@ -69,8 +72,11 @@ def rejoin_source(
         options = steps.RejoinOptions(address, defaults_file, account, save_dir or Path(), fill, rebuild, yes, dry_run)
         steps.run(client, options, form)
         return
-    if dry_run or defaults_file or save_dir or user or fill.nodes:
-        raise click.UsageError("--dry-run, --defaults-file, --save-dir, --user and --node need --rewind or --rebuild")
+    if dry_run or defaults_file or save_dir or user or shared != FillOptions():
+        raise click.UsageError(
+            "--dry-run, --defaults-file, --source-defaults-file, --accept-differences, --save-dir, --user and --node "
+            "need --rewind or --rebuild"
+        )
     client.send("POST", "/v1/source/readmit", {"server": server}, COMMAND_TIMEOUT)
     if form != "table":
         show({"server": server, "action": "rejoined"}, form, lambda _: Report())

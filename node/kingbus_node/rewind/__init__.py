@@ -2,6 +2,7 @@
 
 `steps`             the two commands, up to the point at which the server's data is right
 `joining`           their common end: the server gets its GTIDs, catches up, and is handed to the leader
+`source_comparison` compares the `affected` tables with the source, once the server has caught up
 `progress`          the record from which an interrupted command continues
 `returning_server`  the server's state and role, and how its writes are stopped
 `errant`            reads the errant transactions from its binlog

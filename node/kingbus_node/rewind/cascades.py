@@ -1,18 +1,20 @@
-"""Decide whether a foreign key has changed other rows with those of a table. The binlog does not show such changes."""
+"""Find the tables in which a foreign key may have changed rows. The binlog does not show such changes."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kingbus_node.binlog.invert import MappedTable, RowChange
-from kingbus_node.dbserver.facts.foreign_keys import CascadingKey
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.facts.foreign_keys import CascadingKey, read_cascading_keys
+from kingbus_node.dbserver.queries import Queries
 
 
 class Cascade(NamedTuple):
     """A foreign key that changes other rows when a row that it refers to changes."""
 
-    child: str
+    child: TableName | None  # None if it is unknown
     positions: Sequence[int]  # of the columns that it refers to; none if they are unknown
     on_delete: bool
     on_update: bool
@@ -36,10 +38,25 @@ class Cascade(NamedTuple):
 def cascades_of(keys: Sequence[CascadingKey] | None, columns: Sequence[str]) -> list[Cascade]:
     """Locate the result of `read_cascading_keys` among a table's `columns`, which are in lower case."""
     if keys is None:
-        return [Cascade("other tables (InnoDB's catalogue lacks this one)", (), on_delete=True, on_update=True)]
+        return [Cascade(None, (), on_delete=True, on_update=True)]
     cascades = []
     for key in keys:
         is_known = set(key.referenced) <= set(columns)  # or the key is that of another table with a similar name
         positions = list(map(columns.index, key.referenced)) if is_known else []
         cascades.append(Cascade(key.child, positions, key.on_delete, key.on_update))
     return cascades
+
+
+def with_descendants(server: Queries, children: Iterable[TableName | None]) -> frozenset[TableName] | None:
+    """Return `children`, and the tables to which their changes may cascade in turn; None if any of them is unknown."""
+    found: set[TableName] = set()
+    waiting = list(children)
+    while waiting:
+        table = waiting.pop()
+        if table in found:
+            continue
+        if table is None or (keys := read_cascading_keys(server, table)) is None:
+            return None
+        found.add(table)
+        waiting += (key.child for key in keys)
+    return frozenset(found)

@@ -57,6 +57,7 @@ class Errant:
     spool: IO[bytes]  # their events, as in a binlog file after its magic number
     transactions: list[Transaction]
     problem: CannotRewindError | None
+    are_last: bool  # no other transaction follows one of them that changed data
 
     def save(self, directory: Path, server: object) -> Path:
         """Write a private binlog file, and return its path. Raises OSError.
@@ -94,15 +95,8 @@ def read_errant(session: DbaSession, status: PolledServer, log: LogHistory, loca
             transactions = read_transactions(_chunks(spool))
         except BinlogError as error:
             transactions, problem = [], _unreadable(session, error)
-        if problem is None and any(transaction.may_change_data for transaction in transactions[: reader.followed]):
-            problem = not_last(session)
-        yield Errant(spool, transactions, problem)
-
-
-def not_last(session: DbaSession) -> CannotRewindError:
-    return CannotRewindError(
-        f"{session.address} has applied other transactions after its errant ones", Obstacle.NOT_LAST
-    )
+        are_last = not any(transaction.may_change_data for transaction in transactions[: reader.followed])
+        yield Errant(spool, transactions, problem, are_last)
 
 
 def _chunks(spool: IO[bytes]) -> Iterator[bytes]:

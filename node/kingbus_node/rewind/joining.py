@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -12,7 +13,7 @@ from kingbus_node.dbserver.dba.settings import change
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.variables import read_variable
-from kingbus_node.dbserver.markers import JOURNAL_SCHEMA
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, has_placeholder
 from kingbus_node.failover.protection import source_identities
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import ReplicationAccount, attach, catch_up, check_account
@@ -107,8 +108,8 @@ class Joiner:
 
     # Steps
 
-    def join(self, kept: ServerGtids, progress: RejoinProgress) -> None:
-        """Make the server a replica that has caught up, and hand it to the leader."""
+    def join(self, kept: ServerGtids, progress: RejoinProgress, compare: Callable[[], None]) -> None:
+        """Make the server a replica that has caught up, `compare` it, and hand it to the leader."""
         session = self._session
         if progress.phase is RejoinPhase.SETTING_GTIDS:
             progress = self._set_gtids(kept, progress)
@@ -118,9 +119,11 @@ class Joiner:
         catch_up(session, self._cluster)
         if progress.record.other_id and not session.can_persist:
             self._restore_server_id(progress)
+        compare()  # while the journal keeps the server from being promoted or copied
         # A run that was killed before its first record has left an empty journal.
-        if progress.phase is RejoinPhase.JOINING or session.value(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'"):
-            self._server.write(journal.DROP)
+        has_journal = session.value(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") and not has_placeholder(session)
+        if progress.phase is RejoinPhase.JOINING or has_journal:
+            self._server.write(*journal.delete(session))
         self._observer.step(f"Let the leader check and unfence {self._address}")
         session.perform(self._hand_over, self._server.managed.unfence)
 
@@ -143,7 +146,7 @@ class Joiner:
         other_id = unique_server_id(session, self._cluster)
         progress = progress.with_other_id(server.status.identity, other_id)
         self._observer.step(f"Give {self._address} the server_id {other_id}, or it would skip its own writes")
-        server.write(*journal.CREATE, progress.record.statement())
+        server.write(*journal.create(session), progress.record.statement())
         change(session, {"server_id": other_id}, persist=True)
         return progress
 

@@ -1,4 +1,8 @@
-"""The reasons for which transactions cannot be undone exactly."""
+"""The reasons for which transactions cannot be undone exactly.
+
+NOT_LAST, CASCADE, GENERATED_COLUMN and BINLOG_FILTER are only doubts: they refuse a rewind if the server cannot be
+compared with the source afterwards.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 class Obstacle(StrEnum):
     # In the binlog
     NOT_IN_BINLOG = auto()
-    NOT_LAST = auto()
+    NOT_LAST = auto()  # other transactions have followed them
     DDL = auto()  # or any other statement that is always logged as text, such as GRANT
     STATEMENT = auto()  # rows were changed in statement format
     ROW_IMAGE = auto()  # binlog_row_image was not FULL
@@ -35,11 +39,22 @@ class Obstacle(StrEnum):
     FILTERED = auto()  # it is a filtered replica, so it lacks rows
     BINLOG_FILTER = auto()
     NOT_APPLIED = auto()  # the server rejected the inverse, or did not arrive at the former rows
+    # After the undo
+    DIFFERS = auto()  # its tables differ from the source's, or the source's transactions do not fit them
 
 
 class CannotRewindError(OperationError):
-    """A refusal to undo transactions. The tables are unchanged."""
+    """The server needs a rebuild. Its tables are unchanged, unless the obstacle is DIFFERS."""
 
     def __init__(self, message: str, obstacle: Obstacle) -> None:
         super().__init__(message)
         self.obstacle = obstacle
+
+    @property
+    def has_remedy(self) -> bool:
+        """Whether the message ends with a way to make the rewind possible."""
+        return self.obstacle is Obstacle.SETTINGS or isinstance(self, UnprovableError)
+
+
+class UnprovableError(CannotRewindError):
+    """A refusal to undo transactions, because the result could not be compared with the source."""

@@ -10,6 +10,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.provision.journal import Command, CommandRecord
+from kingbus_node.rewind.affected import AffectedTables
 
 
 @dataclass(slots=True)
@@ -24,7 +25,7 @@ class RejoinResult:
 
 @dataclass(slots=True, kw_only=True)
 class RejoinRecord(CommandRecord):
-    """The journal of a server whose data is right, after an undo or a copy. The field names are stored."""
+    """The journal of a server after an undo or a copy. The field names are stored."""
 
     command: Command = Command.REWIND  # also after a rebuild's copy, since the remaining steps are the same
     before: str = ""  # the GTIDs with the errant ones
@@ -33,6 +34,7 @@ class RejoinRecord(CommandRecord):
     server_id: str = ""  # its own, if it has been given `other_id`
     other_id: str = ""
     origin: str = ""  # the server or backup that a rebuild was told to copy
+    affected: dict[str, Any] | None = None  # `AffectedTables`; releases that compared nothing store none
     result: dict[str, Any] = field(default_factory=lambda: asdict(RejoinResult()))
 
 
@@ -42,7 +44,7 @@ class RejoinPhase(Enum):
     NOT_STARTED = auto()  # neither its data nor its GTIDs have been changed
     COPYING = auto()  # its errant transactions are saved, and its GTIDs may not describe its data
     SETTING_GTIDS = auto()  # its data is right, and only the record knows the GTIDs that belong to that
-    JOINING = auto()  # its data and its GTIDs are right; it has yet to catch up
+    JOINING = auto()  # its data and its GTIDs are right; it has yet to catch up, and to be compared
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,13 @@ class RejoinProgress:
     def result(self) -> RejoinResult:
         return RejoinResult(**self.record.result)
 
+    @property
+    def affected(self) -> AffectedTables:
+        """The tables that await their comparison with the source."""
+        if self.record.affected is not None:
+            return AffectedTables.from_json(self.record.affected)
+        return AffectedTables(None) if self.result.action == "rewound" else AffectedTables()
+
     def has_copy(self, origin: str) -> bool:
         """Return whether a rebuild has loaded a whole copy of `origin`; '' stands for any."""
         return self.result.action == "rebuilt" and origin in ("", self.record.origin)
@@ -75,6 +84,10 @@ class RejoinProgress:
     def runs_with_other_id(self, current: ServerIdentity) -> bool:
         """Return whether the server has been given another server_id, and no restart has taken that away."""
         return self.record.other_id == str(current.server_id)
+
+    def with_affected(self, affected: AffectedTables) -> Self:
+        """More tables are to be compared, beside those of an earlier undo."""
+        return replace(self, record=replace(self.record, affected=(self.affected | affected).to_json()))
 
     def with_data(self, before: ExecutedSet, kept: ServerGtids, result: RejoinResult) -> Self:
         """The data has become that of the GTIDs `kept`, while the server still has the GTIDs `before`."""

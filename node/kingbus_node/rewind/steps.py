@@ -8,9 +8,10 @@ A kill or a crash may come between any two statements, and the same command then
 3. The leader neither promotes nor rejoins a server that has the command's lock or its journal.
 4. A replica skips events with its own server_id. While it lacks any, it runs with another. MySQL keeps that
    one. MariaDB cannot, so after a restart it may have skipped them, and only a rebuild helps.
+5. The record names the tables that are to be compared with the source, and stays until that has been done.
 
 A refusal leaves the server as it was. So the undo is rehearsed while replication is only paused, and the channel is
-deleted after that.
+deleted after that. Only a difference from the source is found later than that.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbState
@@ -33,19 +34,38 @@ from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.journal import Command, unfinished_command
-from kingbus_node.rewind.errant import Errant, not_last, read_errant
+from kingbus_node.rewind.affected import AffectedTables
+from kingbus_node.rewind.errant import Errant, read_errant
 from kingbus_node.rewind.joining import Joiner
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
 from kingbus_node.rewind.returning_server import ReturningServer
+from kingbus_node.rewind.source_comparison import SourceComparison
 from kingbus_node.rewind.undo import Undo
 
 _MAX_LISTED: Final = 20
 
-Fill = Callable[[Callable[[], None]], ExecutedSet | None]
-"""Checks that a copy can be loaded, calls its argument, and replaces the server's data. Returns the position of the
-copy, which a dry run does not know.
-"""
+
+class Copy(Protocol):
+    """The new data of a rebuild."""
+
+    @property
+    def origin(self) -> str:
+        """The server or backup that the user has chosen; '' for any."""
+
+    def confirm(self) -> None:
+        """Raise an exception unless the user wants the server's data deleted."""
+
+    def fill(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
+        """Check that a copy can be loaded, call the argument, and replace the server's data. Return the position of the
+        copy, which a dry run does not know.
+        """
+
+    def is_rejected(self) -> bool:
+        """Return whether the copy of an earlier run differs from its original, and the user does not accept that."""
+
+    def compare(self) -> None:
+        """Finish the comparison of a copy that has caught up. Raises OperationError."""
 
 
 class RejoinRun:
@@ -61,8 +81,8 @@ class RejoinRun:
 
     # Rewind
 
-    def rewind(self) -> None:
-        """Undo the server's errant transactions, if it has any, and rejoin. Also raises CannotRewindError."""
+    def rewind(self, comparison: SourceComparison) -> None:
+        """Undo the server's errant transactions, if it has any, rejoin, and compare. Also raises CannotRewindError."""
         server, joiner = self._server, self._joiner
         progress = RejoinProgress.of(RejoinRecord.read(self._session, Command.REWIND))
         if progress.phase is RejoinPhase.NOT_STARTED and not server.shares_history and not is_empty(self._session):
@@ -73,14 +93,14 @@ class RejoinRun:
             joiner.require_account()
         server.settle()
         if progress.phase is RejoinPhase.SETTING_GTIDS or (progress.phase is RejoinPhase.JOINING and not server.errant):
-            self._resume(progress)
+            self._join_and_compare(self._resume(progress), progress, comparison)
         elif server.errant:
-            self._rewind_errant(progress)
+            self._rewind_errant(progress, comparison)
         else:
             joiner.check_catch_up(server.without_errant, progress)
-            joiner.join(server.without_errant, progress)
+            self._join_and_compare(server.without_errant, progress, comparison)
 
-    def _rewind_errant(self, progress: RejoinProgress) -> None:
+    def _rewind_errant(self, progress: RejoinProgress, comparison: SourceComparison) -> None:
         server = self._server
         self.result.errant_gtids = server.errant_text
         if server.status.commits_waiting:
@@ -92,13 +112,17 @@ class RejoinRun:
             self._joiner.check_catch_up(server.without_errant, progress)
             self._check_undo()
             undo = Undo.plan(self._session, errant.transactions)
-            self._prepare_undo(undo, errant)
+            affected = self._prepare_undo(undo, errant, comparison)
         server.delete_channel()
         self.result.action = "rewound"
         kept = server.without_errant
-        progress = progress.with_data(server.status.gtids.executed, kept, self.result)
+        progress = progress.with_affected(affected).with_data(server.status.gtids.executed, kept, self.result)
         self._undo(undo, progress.record)
-        self._joiner.join(kept, progress)
+        self._join_and_compare(kept, progress, comparison)
+
+    def _join_and_compare(self, kept: ServerGtids, progress: RejoinProgress, comparison: SourceComparison) -> None:
+        with comparison.watching_replication(progress.affected):
+            self._joiner.join(kept, progress, lambda: comparison.compare(progress.affected))
 
     def _check_undo(self) -> None:
         names = ["log_replica_updates", "gtid_mode"] if self._session.dialect.has_gtid_mode else ["log_replica_updates"]
@@ -111,20 +135,27 @@ class RejoinRun:
         if prepared := prepared_xa(self._session):
             raise CannotRewindError(f"{self._address} has the prepared XA transaction {prepared[0]}", Obstacle.XA)
 
-    def _prepare_undo(self, undo: Undo, errant: Errant) -> None:
-        """Stop all writes, run the checks that need that, and save the errant transactions."""
-        server, executed = self._server, self._server.status.gtids.executed
+    def _prepare_undo(self, undo: Undo, errant: Errant, comparison: SourceComparison) -> AffectedTables:
+        """Stop all writes, run the checks that need that, and save the errant transactions. Return the tables that are
+        to be compared.
+        """
+        server, executed, affected = self._server, self._server.status.gtids.executed, undo.affected
         with server.paused():
             self._check_undo()  # a replica may have prepared an XA transaction meanwhile
+            if undo.rows and not (errant.are_last and is_same(server.status.gtids.executed, executed)):
+                # Through a statement or a cascade, the errant rows may have had an effect on any table.
+                affected |= AffectedTables.everything(
+                    Obstacle.NOT_LAST, f"{self._address} has applied other transactions after its errant ones"
+                )
+            comparison.check_possible(affected)
             if undo.rows:
-                if not is_same(server.status.gtids.executed, executed):
-                    raise not_last(self._session)
                 self._observer.step("Try the undo, and roll it back")
                 self._session.run(*server.allow_own_writes(allow=True))
                 undo.rehearse(self._session)
                 self._session.run(*server.allow_own_writes(allow=False))
             server.refuse_if_changed()
             self._save(errant)
+        return affected
 
     def _undo(self, undo: Undo, record: RejoinRecord) -> None:
         server = self._server
@@ -133,11 +164,11 @@ class RejoinRun:
         else:
             self._observer.step("Leave the rows as they are, because these transactions changed no data")
         had_journal = unfinished_command(self._session) is not None
-        self._session.run(*server.allow_own_writes(allow=True), *journal.CREATE)
+        self._session.run(*server.allow_own_writes(allow=True), *journal.create(self._session))
         try:
             undo.apply(self._session, [record.statement()])
         except CannotRewindError as error:  # a failure, and no refusal: the channel is gone
-            server.write(*(() if had_journal else (journal.DROP,)))
+            server.write(*(() if had_journal else journal.delete(self._session)))
             raise OperationError(
                 f"{error}. It has changed since the trial, and no longer replicates. Run the same command again",
                 Reason.IN_USE,
@@ -146,19 +177,18 @@ class RejoinRun:
 
     # Rebuild
 
-    def rebuild(self, fill: Fill, origin: str, confirm: Callable[[], None]) -> None:
-        """Replace the server's data, and rejoin. `origin` names what `fill` copies, if the user has chosen that.
-        `confirm` comes before the changes, and raises an exception to refuse.
-        """
+    def rebuild(self, copy: Copy) -> None:
+        """Replace the server's data, and rejoin."""
         server, command = self._server, unfinished_command(self._session)
         record = RejoinRecord.read(self._session, command) if command is Command.REWIND else None
         earlier = RejoinProgress.of(record, command)
-        if earlier.has_copy(origin) and not server.errant and not self._has_applier_error():
+        if earlier.has_copy(copy.origin) and not (server.errant or self._has_applier_error() or copy.is_rejected()):
             with contextlib.suppress(CannotRewindError):  # nothing was changed, and a new copy helps
-                self._resume(earlier)
+                self._joiner.join(self._resume(earlier), earlier, copy.compare)
                 return
         self._joiner.require_account()
-        position = fill(confirm if earlier.phase is RejoinPhase.COPYING else lambda: self._vacate(earlier, confirm))
+        is_vacated = earlier.phase is RejoinPhase.COPYING
+        position = copy.fill(copy.confirm if is_vacated else lambda: self._vacate(earlier, copy.confirm))
         self.result.action = "rebuilt"
         if position is None:
             self._observer.note("If the copy lacks transactions that the server wrote, it now gets another server_id.")
@@ -166,12 +196,12 @@ class RejoinRun:
         else:
             server.inspect()
         kept = server.log.with_copy(position)
-        progress = RejoinProgress.of(RejoinRecord(origin=origin))
+        progress = RejoinProgress.of(RejoinRecord(origin=copy.origin))
         progress = progress.with_data(server.status.gtids.executed, kept, self.result)
         if not self._session.dialect.has_separate_position:  # the position, which `fill` has set, is all its GTIDs
             progress = progress.with_gtids()
         server.write(progress.record.statement())
-        self._joiner.join(kept, progress)
+        self._joiner.join(kept, progress, copy.compare)
 
     def _has_applier_error(self) -> bool:
         status = ReplicaChannel(self._session, default=True).status()
@@ -196,7 +226,8 @@ class RejoinRun:
 
     # Both
 
-    def _resume(self, progress: RejoinProgress) -> None:
+    def _resume(self, progress: RejoinProgress) -> ServerGtids:
+        """Get the server ready to join after an interruption, and return the GTIDs of its data."""
         self._observer.note(f"An earlier run has not finished on {self._address}. This one continues it.")
         is_setting_gtids = progress.phase is RejoinPhase.SETTING_GTIDS
         kept = self._recorded_gtids(progress.record) if is_setting_gtids else self._server.without_errant
@@ -205,7 +236,7 @@ class RejoinRun:
         if is_setting_gtids:
             self._joiner.require_account()
             self._server.isolate()
-        self._joiner.join(kept, progress)
+        return kept
 
     def _recorded_gtids(self, record: RejoinRecord) -> ServerGtids:
         """Return the GTIDs that the server is to get. Raises CannotRewindError if its data may have changed since."""

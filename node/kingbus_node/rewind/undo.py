@@ -2,12 +2,13 @@
 
 The server applies the inverted row events through BINLOG statements. Before them, the rows must be what the
 transactions left behind. After them, the rows must be what the transactions found. Only then is the transaction
-committed, so no setting and no fault of the applier can lead to a wrong result in these rows.
+committed, so no setting and no fault of the applier can lead to a wrong result in these rows. Whatever else the
+transactions may have changed is left to the comparison with the source: see `Undo.affected`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -16,7 +17,7 @@ from typing import Final, Self
 from kingbus_node.binlog.build import fix_format_description
 from kingbus_node.binlog.constants import ChecksumAlgorithm
 from kingbus_node.binlog.event import FormatDescription
-from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events
+from kingbus_node.binlog.invert import MappedTable, inverse_events
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.row_events import (
     CLOSING_STATEMENT,
@@ -28,6 +29,8 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.tables import has_triggers
+from kingbus_node.rewind.affected import AffectedTables, Doubt
+from kingbus_node.rewind.cascades import with_descendants
 from kingbus_node.rewind.compare import ChangedRows
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.tables import RewindableTable
@@ -36,6 +39,7 @@ from kingbus_node.rewind.transactions import Transaction
 _EVENT_BYTES: Final = 256 << 10
 _PACKET_OVERHEAD: Final = 64  # bytes for a packet's header, and for the command
 _END_TIMEOUT: Final = 600.0  # seconds; a rollback takes longer than the changes did
+_OTHER_CHANGES: Final = "by a foreign key, by another transaction or outside the binlog"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,23 +47,24 @@ class Undo:
     """The checked plan for undoing some transactions on one server."""
 
     rows: int  # the number of row changes
+    affected: AffectedTables  # the tables that may be wrong afterwards
     _opening: Sequence[str]  # prepares the session for row events
     _statements: Sequence[str]
     _tables: Sequence[ChangedRows]
 
     @classmethod
     def plan(cls, session: DbaSession, transactions: Sequence[Transaction]) -> Self:
-        """Check that `transactions`, oldest first, can be undone exactly. No other may follow one with changes.
+        """Check that `transactions`, oldest first, can be undone.
 
         Changes nothing. Raises CannotRewindError and ServerError.
         """
         for transaction in transactions:
             if transaction.refusal is not None:
                 raise transaction.refusal
-        _check_binlog_filters(session)  # also without changes: a filter leaves empty transactions
+        affected = _affected_by_filters(session)  # also without changes: a filter leaves empty transactions
         changes = [change for transaction in transactions for change in transaction.changes]
         if not changes:
-            return cls(0, (), (), ())
+            return cls(0, affected, (), (), ())
         tables = _changed_rows(session, transactions)
         _check_settings(session, tables)
         description = fix_format_description(transactions[-1].format_description, zero_create_timestamp=True)
@@ -67,7 +72,8 @@ class Undo:
         events = inverse_events(changes, session.dialect.flavor, checksum=checksum, size=_EVENT_BYTES)
         opening = opening_statements(session.dialect, description)
         session.connection.run(opening)  # fails if the account may not run BINLOG statements
-        undo = cls(len(changes), opening, list(map(binlog_statement, events)), tables)
+        affected |= _affected_by_changes(session, transactions, {rows.table.name: rows.table for rows in tables})
+        undo = cls(len(changes), affected, opening, list(map(binlog_statement, events)), tables)
         undo._check_size(session)
         undo._check_rows(session, lock=False)
         return undo
@@ -111,7 +117,7 @@ class Undo:
         for rows in self._tables:
             if rows.fetch(session, lock=lock) != rows.after:
                 raise CannotRewindError(
-                    f"rows of {rows.table.name} on {session.address} were changed outside the binlog",
+                    f"rows of {rows.table.name} on {session.address} were changed again, {_OTHER_CHANGES}",
                     Obstacle.ROW_CHANGED,
                 )
 
@@ -147,38 +153,43 @@ def _changed_rows(session: DbaSession, transactions: Sequence[Transaction]) -> l
     for transaction in transactions:
         for change in transaction.changes:
             rows = tables[change.table.map.name]
-            _check_change(rows.table, change, transaction)
             if not rows.add(change):
                 raise transaction.cannot_undo(
-                    Obstacle.ROW_CHANGED, f"changed a row of {rows.table.name} that had been changed outside the binlog"
+                    Obstacle.ROW_CHANGED, f"changed a row of {rows.table.name} that was also changed {_OTHER_CHANGES}"
                 )
             session.keep_alive()
     return list(tables.values())
 
 
-def _check_change(table: RewindableTable, change: RowChange, transaction: Transaction) -> None:
-    """Refuse a change that has overwritten more than its images show."""
-    if table.depends_on_time_zone and change.before is not None:
-        raise transaction.cannot_undo(
-            Obstacle.GENERATED_COLUMN,
-            f"changed a row of {table.name}, in which a stored generated column depends on the writer's time zone",
-        )
-    for cascade in table.cascades if change.hides_cascades else ():
-        if cascade.acts_on(change):
-            raise transaction.cannot_undo(
-                Obstacle.CASCADE,
-                f"changed a row of {table.name}, and a foreign key may have changed rows of {cascade.child} "
-                "with it, which the binlog does not show",
-            )
+def _affected_by_changes(
+    session: DbaSession, transactions: Sequence[Transaction], tables: Mapping[TableName, RewindableTable]
+) -> AffectedTables:
+    """Return the changed `tables`, and those in which the transactions may have changed more than their events show."""
+    doubt: Doubt | None = None
+    children: set[TableName | None] = set()
+    for transaction in transactions:
+        for change in transaction.changes:
+            table = tables[change.table.map.name]
+            if table.depends_on_time_zone and change.before is not None:
+                text = f"a stored generated column of {table.name} depends on the time zone of its writer"
+                doubt = doubt or Doubt(Obstacle.GENERATED_COLUMN, text)
+            for cascade in table.cascades if change.hides_cascades else ():
+                if cascade.child not in children and cascade.acts_on(change):
+                    children.add(cascade.child)
+                    text = f"a change of {table.name} may have cascaded to {cascade.child or 'other tables'}"
+                    doubt = doubt or Doubt(Obstacle.CASCADE, text)
+            session.keep_alive()
+    return AffectedTables(frozenset(tables), doubt) | AffectedTables(with_descendants(session, children))
 
 
-def _check_binlog_filters(session: DbaSession) -> None:
+def _affected_by_filters(session: DbaSession) -> AffectedTables:
     status = read_binlog_status(session)
-    if status is not None and status.filters:
-        raise CannotRewindError(
-            f"{session.address} has binlog-do-db or binlog-ignore-db, so its binlog may lack a part of a transaction",
-            Obstacle.BINLOG_FILTER,
-        )
+    if status is None or not status.filters:
+        return AffectedTables()
+    return AffectedTables.everything(
+        Obstacle.BINLOG_FILTER,
+        f"{session.address} has binlog-do-db or binlog-ignore-db, so its binlog may lack a part of a transaction",
+    )
 
 
 def _check_settings(session: DbaSession, tables: Sequence[ChangedRows]) -> None:

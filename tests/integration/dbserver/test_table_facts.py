@@ -8,6 +8,7 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.engines import read_non_transactional_tables
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.facts.binlog_heads import read_binlog_heads
 from kingbus_node.dbserver.facts.foreign_keys import CascadingKey, read_cascading_keys
@@ -28,6 +29,7 @@ def connection(request, module_pool):
         "twice BIGINT AS (id * 2) VIRTUAL, UNIQUE by_code (Code, id))",
         "CREATE TABLE shop.`order-items` (a INT UNSIGNED, b INT UNSIGNED, "
         "FOREIGN KEY (a) REFERENCES shop.café (id) ON DELETE CASCADE, FOREIGN KEY (b) REFERENCES shop.café (id))",
+        *(f"CREATE TABLE shop.in_{engine} (n INT) ENGINE = {engine}" for engine in ("myisam", "memory")),
         "CREATE TRIGGER shop.copy BEFORE INSERT ON shop.`order-items` FOR EACH ROW SET NEW.b = NEW.a",
     )
     with closing(Login("root").connect(Address("127.0.0.1", server.port))) as opened:
@@ -55,9 +57,13 @@ def test_triggers_are_those_of_one_table(connection):
 
 
 def test_only_foreign_keys_with_actions_cascade(connection):
-    key = CascadingKey("shop.order-items", ("id",), on_delete=True, on_update=False)
+    key = CascadingKey(ITEMS, ("id",), on_delete=True, on_update=False)
     expected = (None, None) if connection.dialect.version < (8,) else ((key,), ())
     assert (read_cascading_keys(connection, ORDERS), read_cascading_keys(connection, ITEMS)) == expected
+
+
+def test_non_transactional_tables_are_those_that_outlast_a_restart(connection):
+    assert read_non_transactional_tables(connection) == {TableName("shop", "in_myisam")}
 
 
 def test_binlog_files_have_the_gtids_before_them_newest_first(connection):

@@ -117,6 +117,7 @@ def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
     done = rejoin(stage, old, *copy_of(new), "--yes")
 
     assert (done.fields["action"], done.fields["transactions"]) == ("rebuilt", 1 + len(OBJECTS))
+    assert done.fields["compared"] == "equal"
     assert "CREATE DATABASE oops" in run(old.binaries.binlog, "--no-defaults", Path(done.fields["saved_to"])).stdout
     assert_equal_replica(stage, old)
     promote_with_retry(stage, old)
@@ -139,12 +140,12 @@ def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transaction
 
 
 @pytest.mark.long(but=MARIADB)
-def test_errant_transactions_that_are_not_last_or_are_purged_need_a_rebuild(stage):
+def test_errant_transactions_that_are_overwritten_or_purged_need_a_rebuild(stage):
     source, server = roles(stage)
     write_errant(server, CHANGE, "FLUSH LOCAL BINARY LOGS")
-    source.sql(*[f"UPDATE {TABLE} SET count = count + 1 WHERE id = 1"] * 2)
+    source.sql(*[f"UPDATE {TABLE} SET count = count + 1 WHERE id = 2"] * 2)
     wait_caught_up(source, server)
-    assert_not_rewound(stage, server, Obstacle.NOT_LAST)
+    assert_not_rewound(stage, server, Obstacle.ROW_CHANGED)
 
     def is_purged():  # MariaDB keeps a file until its checkpoint
         server.sql("FLUSH LOCAL BINARY LOGS", f"PURGE BINARY LOGS TO '{server.binary_logs()[-1]}'")

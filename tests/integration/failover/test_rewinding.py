@@ -8,6 +8,7 @@ import stat
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -33,13 +34,14 @@ from support.failover.rejoining import (
 )
 from support.failover.testbed import MARIADB, CommandRefused, channel
 from support.servers.raw import dumping, file_command, read_packet
+from support.servers.repeating import repeating
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.markers import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK, Mark
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.rewind import errant
+from kingbus_node.rewind import errant, source_comparison
 from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.returning_server import ReturningServer
 
@@ -76,6 +78,7 @@ def test_crashed_source_is_rewound_and_can_be_promoted_again(stage, monkeypatch)
     done = rejoin(stage, old, "--rewind")
 
     assert (done.fields["action"], done.fields["transactions"]) == ("rewound", 1)
+    assert (done.fields["compared"], done.fields["compared_tables"]) == ("equal", 1)
     assert f"{TABLE}: 1 updated" in done.text
     assert [at for name, at in starts if name == crashed_file.name and at < size - 2000] == []
     saved = Path(done.fields["saved_to"])
@@ -198,6 +201,165 @@ def test_late_refusal_leaves_replication_and_settings_as_they_were(stage, monkey
     source.sql("DROP TABLE shop.names")
 
 
+@pytest.fixture
+def family(stage):
+    """Return the source and the candidate, on which deleting the customer 1 cascades over two tables, and 2 to none."""
+    source, server = roles(stage)
+    child = "CREATE TABLE crm.{} (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES crm.{} (id) ON DELETE CASCADE)"
+    source.sql(
+        "CREATE DATABASE crm",
+        "CREATE TABLE crm.customers (id INT PRIMARY KEY, name CHAR(1))",
+        child.format("contracts", "customers"),
+        child.format("invoices", "contracts"),
+        "INSERT INTO crm.customers VALUES (1, 'a'), (2, 'b')",
+        *(f"INSERT INTO crm.{name} VALUES (1)" for name in ("contracts", "invoices")),
+    )
+    wait_caught_up(source, server)
+    yield source, server
+    source.sql("DROP DATABASE crm")
+
+
+def unlogged(server, *statements):
+    write_errant(server, "SET sql_log_bin = 0", *statements)
+
+
+def delete_customer(customer):
+    return f"DELETE FROM crm.customers WHERE id = {customer}"
+
+
+def logs_cascades(server):
+    return server.binaries.release.name == "mysql-9.7"
+
+
+def wait_refused(stage, server, reason):
+    """Wait until a promotion is refused for this reason, and not because the leader has yet to poll the server."""
+
+    def is_refused():
+        with pytest.raises(CommandRefused) as refusal:
+            stage.promote(server)
+        return reason in str(refusal.value)
+
+    wait_until(is_refused, 60, "the refusal", interval=0.1)
+
+
+def rebuild(stage, server):
+    rejoin(stage, server, *stage.rebuild_options("dump"))
+    assert_equal_replica(stage, server)
+
+
+def test_delete_of_a_parent_without_children_is_rewound_under_writes(stage, family):
+    source, server = family
+    write_errant(server, "STOP REPLICA", delete_customer(2))
+    ids = itertools.count(10)
+
+    def add_customer():
+        key = next(ids)
+        rows = (f"INSERT INTO crm.{name} (id) VALUES ({key})" for name in ("customers", "contracts", "invoices"))
+        source.sql("BEGIN", *rows, "COMMIT")
+
+    with repeating(add_customer, 0.01):
+        done = rejoin(stage, server, "--rewind")
+
+    assert (done.fields["action"], done.fields["compared"], done.fields["differences"]) == ("rewound", "equal", [])
+    assert done.fields["compared_tables"] == (1 if logs_cascades(server) else 3)
+    assert_equal_replica(stage, server)
+
+
+def test_cascade_is_found_also_after_a_kill_and_needs_a_rebuild(stage, family, monkeypatch):
+    _, server = family
+    write_errant(server, delete_customer(1))
+    if logs_cascades(server):
+        assert rejoin(stage, server, "--rewind").fields["compared_tables"] == 3
+        assert_equal_replica(stage, server)
+        return
+    with monkeypatch.context() as patch:
+        patch.setattr(source_comparison, "compare_servers", Mock(side_effect=Killed))
+        with pytest.raises(Killed):
+            rejoin(stage, server, "--rewind")
+    assert not status(server).broken  # the leader has made it a replica
+    wait_refused(stage, server, "is being changed by")
+
+    refused = rejoin(stage, server, "--rewind", code=3)
+
+    assert (refused.fields["action"], refused.fields["reason"]) == ("refused", Obstacle.DIFFERS)
+    assert [line.split()[1] for line in refused.fields["differences"]] == ["crm.contracts", "crm.invoices"]
+    assert all(text in refused.text for text in ("crm.contracts", "--rebuild", refused.fields["saved_to"]))
+    wait_refused(stage, server, Mark.DIFFERS.reason)
+    rebuild(stage, server)
+    assert Path(refused.fields["saved_to"]).is_file()
+
+
+@pytest.mark.long(but=MARIADB)
+def test_unlogged_changes_in_a_touched_and_a_myisam_table_are_found_and_can_be_accepted(stage, family):
+    source, server = family
+    source.sql("CREATE TABLE crm.visits (n INT) ENGINE = MyISAM")
+    wait_caught_up(source, server)
+    unlogged(server, "UPDATE crm.customers SET name = 'A' WHERE id = 1", "INSERT INTO crm.visits VALUES (1)")
+    write_errant(server, "UPDATE crm.customers SET name = 'x' WHERE id = 2")
+    assert "crm.customers" in rejoin(stage, server, "--rewind", code=3).fields["differences"][0]
+    unlogged(server, "UPDATE crm.customers SET name = 'a' WHERE id = 1")
+
+    done = rejoin(stage, server, "--rewind", "--accept-differences")
+
+    assert (done.fields["action"], done.fields["compared"]) == ("rewound", "accepted")
+    assert "crm.visits" in done.fields["differences"][-1]
+    assert not status(server).broken
+    wait_refused(stage, server, Mark.DIFFERS.reason)
+    rebuild(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_difference_is_found_in_a_table_that_the_source_has_renamed(stage, family):
+    source, server = family
+    write_errant(server, "STOP REPLICA", "UPDATE crm.customers SET name = 'x' WHERE id = 1")
+    unlogged(server, delete_customer(2))
+    source.sql("RENAME TABLE crm.customers TO crm.clients")
+    assert "crm.clients" in rejoin(stage, server, "--rewind", code=3).fields["differences"][0]
+    rebuild(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_replication_error_after_the_undo_asks_for_a_rebuild(stage, family):
+    source, server = family
+    write_errant(server, "STOP REPLICA", "UPDATE crm.customers SET name = 'x' WHERE id = 1")
+    unlogged(server, delete_customer(2))
+    source.sql("UPDATE crm.customers SET name = 'y' WHERE id = 2")
+    refused = rejoin(stage, server, "--rewind", "--accept-differences", code=3)
+    assert refused.fields["reason"] == Obstacle.DIFFERS
+    assert "(error 1032)" in refused.text
+    rebuild(stage, server)
+
+
+def test_errant_change_that_other_transactions_have_followed_is_rewound(stage, family):
+    source, server = family
+    write_errant(server, "UPDATE crm.customers SET name = 'x' WHERE id = 2")
+    replicate_a_change(source, server)
+    done = rejoin(stage, server, "--rewind")
+    assert (done.fields["action"], done.fields["compared"], done.fields["compared_tables"]) == ("rewound", "equal", 4)
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_without_a_login_on_the_source_a_doubtful_rewind_is_refused_and_another_is_not_compared(stage, family):
+    _, server = family
+    (stage.dba.directory / "stranger.cnf").write_text("[client]\nuser = stranger\n")
+    stranger = ("--rewind", "--source-defaults-file", "stranger.cnf")
+    write_errant(server, CHANGE)
+    done = rejoin(stage, server, *stranger)
+    assert (done.fields["action"], done.fields["compared"]) == ("rewound", "not_compared")
+    wait_refused(stage, server, Mark.NOT_COMPARED.reason)
+    assert rejoin(stage, server, "--rewind").fields["compared"] == "equal"
+    stage.wait_protected()
+
+    write_errant(server, delete_customer(2))
+    if not logs_cascades(server):
+        before = state(server)
+        assert rejoin(stage, server, *stranger, code=3).fields["reason"] == Obstacle.CASCADE
+        assert (state(server), status(server).sql_running) == (before, "Yes")
+    rejoin(stage, server, "--rewind")
+    assert_equal_replica(stage, server)
+
+
 @pytest.mark.long(but=MARIADB)
 def test_dry_run_prints_the_statements_of_the_real_run_and_changes_nothing(stage):
     _, server = roles(stage)
@@ -257,16 +419,11 @@ def test_half_rewound_server_is_no_candidate_and_continues_after_each_crash(stag
         server.start()
     kill_after(stage, server, "gtid_purged" if is_mysql else "gtid_slave_pos", "--rewind")
     assert executed_gtids(server) == executed_gtids(source)  # only the journal tells that the work is unfinished
-
-    def is_refused_as_unfinished(command):  # and not because the leader has yet to poll it again
-        with pytest.raises(CommandRefused) as refusal:
-            command(server)
-        return "is being changed by" in str(refusal.value)
-
-    wait_until(lambda: is_refused_as_unfinished(stage.promote), 60, "the refusal", interval=0.1)
-    assert is_refused_as_unfinished(stage.try_rejoin)
+    wait_refused(stage, server, "is being changed by")
+    with pytest.raises(CommandRefused, match="is being changed by"):
+        stage.try_rejoin(server)
     done = rejoin(stage, server, "--rewind")
-    assert done.fields["action"] == "rewound"
+    assert (done.fields["action"], done.fields["compared"]) == ("rewound", "equal")
     assert Path(done.fields["saved_to"]).is_file()
     assert_equal_replica(stage, server)
 

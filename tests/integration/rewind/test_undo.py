@@ -71,7 +71,7 @@ def assert_undone(server, setup, script):
     before = contents(server, "d")
     transactions = logged(server, script)
     assert contents(server, "d") != before
-    undo(server, transactions)
+    assert undo(server, transactions).doubt is None
     assert contents(server, "d") == before
     assert {row[3] for row in run(server, f"CHECK TABLE {', '.join(before)}")} == {"OK"}
 
@@ -82,6 +82,14 @@ def obstacle(server, transactions):
         undo(server, transactions)
     assert contents(server, "d") == before
     return refusal.value.obstacle
+
+
+def doubted_tables(server, setup, script, obstacle=Obstacle.CASCADE):
+    """Undo a script, and return the names of the tables that must then be compared; None for all."""
+    run(server, setup)
+    affected = undo(server, logged(server, script))
+    assert affected.doubt.obstacle is obstacle
+    return affected.names and {name.table for name in affected.names}
 
 
 @dataclass(frozen=True)
@@ -225,12 +233,6 @@ MARIADB_CASES = {
         "INSERT INTO t VALUES (1, NOW(3))",
         Obstacle.UNSUPPORTED_EVENT,
     ),
-    "stored-local-time": Case(
-        "CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMP, v DATETIME AS (At), h INT AS (HOUR(v)) STORED); "
-        "SET time_zone = '+09:13'; INSERT INTO t (id, at) VALUES (1, '2020-01-01 10:00')",
-        "DELETE FROM t",
-        Obstacle.GENERATED_COLUMN,
-    ),
     "stored-beside-a-timestamp": keyed("id INT PRIMARY KEY, n INT, at TIMESTAMP NULL, g INT AS (n + 1) STORED"),
     "violated-check": Case(
         "CREATE TABLE t (id INT PRIMARY KEY CHECK (id > 5)); SET check_constraint_checks = 0; INSERT INTO t VALUES (1)",
@@ -268,9 +270,11 @@ def family(actions):
     )
 
 
-def check_cascade(server, setup, script):
-    logs_cascades = server.binaries.release.name == "mysql-9.7"
-    Case(setup, script, None if logs_cascades else Obstacle.CASCADE).check(server)
+def check_cascade(server, setup, script, tables):
+    if server.binaries.release.name == "mysql-9.7":  # it logs the rows of a cascade
+        assert_undone(server, setup, script)
+    else:
+        assert doubted_tables(server, setup, script) == tables
 
 
 @pytest.mark.parametrize(
@@ -283,8 +287,39 @@ def check_cascade(server, setup, script):
         ("ON UPDATE SET NULL", "UPDATE p SET k = 'z' WHERE id = 1"),
     ],
 )
-def test_cascade_is_refused_unless_the_server_logs_it(server, actions, script):
-    check_cascade(server, family(actions), script)
+def test_child_table_is_in_doubt_unless_the_server_logs_the_cascade(server, actions, script):
+    check_cascade(server, family(actions), script, {"p", "c"})
+
+
+def test_cascade_is_followed_to_all_descendants_and_no_further(server):
+    child = "CREATE TABLE {} (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES {} (id) {})"
+    children = (
+        child.format("`ü-1`", "c", "ON DELETE CASCADE"),
+        child.format("aux", "`ü-1`", "ON DELETE SET NULL"),
+        "ALTER TABLE `ü-1` ADD FOREIGN KEY (up) REFERENCES `ü-1` (id) ON DELETE CASCADE",
+        child.format("restricted", "c", ""),
+        child.format("on_update", "p", "ON UPDATE CASCADE"),
+    )
+    setup = "; ".join([family("ON DELETE CASCADE"), *children])
+    check_cascade(server, setup, "DELETE FROM p WHERE id = 1", {"p", "c", "aux", "ü-1"})
+
+
+def test_all_tables_are_in_doubt_if_a_child_is_listed_under_a_cut_name(mariadb):
+    setup = f"{family('ON DELETE CASCADE')}; RENAME TABLE c TO {'表' * 39}"
+    assert doubted_tables(mariadb, setup, "DELETE FROM p") is None
+
+
+def test_row_that_a_cascade_has_changed_again_is_refused(mariadb):
+    script = "INSERT INTO c VALUES (2, 'b'); DELETE FROM p WHERE id = 2"
+    Case(family("ON DELETE CASCADE"), script, Obstacle.ROW_CHANGED).check(mariadb)
+
+
+def test_stored_column_that_depends_on_the_time_zone_is_in_doubt(mariadb):
+    setup = (
+        "CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMP, v DATETIME AS (At), h INT AS (HOUR(v)) STORED); "
+        "INSERT INTO t (id, at) VALUES (1, '2020-01-01 10:00')"
+    )
+    assert doubted_tables(mariadb, setup, "DELETE FROM t", Obstacle.GENERATED_COLUMN) == {"t"}
 
 
 def test_cascade_from_another_database_is_found(server):
@@ -294,12 +329,14 @@ def test_cascade_from_another_database_is_found(server):
         f"CREATE TABLE c (id INT PRIMARY KEY, CONSTRAINT `f'ä` FOREIGN KEY (id) REFERENCES {parent} (id) "
         "ON UPDATE CASCADE); INSERT INTO c VALUES (1)"
     )
-    check_cascade(server, setup, f"UPDATE {parent} SET id = 2")
+    check_cascade(server, setup, f"UPDATE {parent} SET id = 2", {"P/ä 1", "c"})
 
 
 @pytest.mark.parametrize("name", ["表" * 39, "é" * 64, "aux"], ids=["chinese", "accents", "device"])
 def test_cascade_is_found_whatever_the_file_of_its_table_is_called(server, name):
-    check_cascade(server, f"{family('ON DELETE CASCADE')}; RENAME TABLE p TO {name}", f"DELETE FROM {name}")
+    check_cascade(
+        server, f"{family('ON DELETE CASCADE')}; RENAME TABLE p TO {name}", f"DELETE FROM {name}", {name, "c"}
+    )
 
 
 def test_cascade_is_found_among_keys_whose_names_are_listed_alike(mariadb):
@@ -317,7 +354,7 @@ def test_cascade_is_found_among_keys_whose_names_are_listed_alike(mariadb):
     )
     transactions = logged(mariadb, f"DELETE FROM {database}.p")
     try:
-        assert obstacle(mariadb, transactions) is Obstacle.CASCADE
+        assert undo(mariadb, transactions).doubt.obstacle is Obstacle.CASCADE
     finally:
         mariadb.sql(f"DROP DATABASE {database}")
 
@@ -388,12 +425,11 @@ def test_renamed_database_is_refused(mariadb):
 
 @pytest.mark.long(but="mariadb-10.11")
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mysql-8.4"])
-def test_binlog_filter_is_refused(pool, release):
+def test_binlog_filter_puts_all_tables_in_doubt(pool, release):
     server = emptied(pool.server(release, {"binlog-ignore-db": "e"}))
     run(server, f"{TABLE}; CREATE DATABASE e; CREATE TABLE e.t LIKE t")
-    transactions = logged(server, f"BEGIN; {UPDATE}; INSERT INTO e.t SELECT * FROM t; COMMIT")
-    assert obstacle(server, transactions) is Obstacle.BINLOG_FILTER
-    assert obstacle(server, logged(server, "FLUSH STATUS")) is Obstacle.BINLOG_FILTER
+    for script in (f"BEGIN; {UPDATE}; INSERT INTO e.t SELECT * FROM t; COMMIT", "FLUSH STATUS"):
+        assert doubted_tables(server, "", script, Obstacle.BINLOG_FILTER) is None
 
 
 @pytest.mark.long(but="mariadb-10.11")
@@ -405,9 +441,9 @@ def test_replication_filter_does_not_skip_a_table_and_skipped_errors_are_noticed
 
 
 @pytest.mark.long
-def test_cascade_is_refused_where_innodb_still_runs_it(pool):
+def test_child_table_is_in_doubt_where_innodb_still_runs_the_cascade(pool):
     server = emptied(pool.server("mysql-9.7", {"innodb-native-foreign-keys": "ON"}))
-    Case(family("ON DELETE CASCADE"), "DELETE FROM p", Obstacle.CASCADE).check(server)
+    assert doubted_tables(server, family("ON DELETE CASCADE"), "DELETE FROM p") == {"p", "c"}
 
 
 def test_lossy_conversion_is_rolled_back(server):

@@ -85,7 +85,7 @@ IRREVERSIBLE: Mapping[str, Callable[[Random], list[str]]] = {
     "no key": _without_key,
     "minimal row image": _minimal_image,
 }
-"""The kinds of transaction that a rewind must refuse."""
+"""The kinds of transaction that may need a rebuild. A cascade does so only if it leaves a difference."""
 
 
 class Workload:

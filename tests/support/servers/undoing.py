@@ -14,6 +14,7 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.demo.servers.instance import Server
+from kingbus_node.rewind.affected import AffectedTables
 from kingbus_node.rewind.transactions import Transaction, read_transactions
 from kingbus_node.rewind.undo import Undo
 from kingbus_node.util.addresses import Address
@@ -36,9 +37,11 @@ def logging(server: Server) -> Iterator[list[Transaction]]:
     transactions += read_transactions((server.data / name).read_bytes()[FIRST_POSITION:] for name in files)
 
 
-def undo(server: Server, transactions: list[Transaction]) -> None:
+def undo(server: Server, transactions: list[Transaction]) -> AffectedTables:
     with session_on(server) as session:
-        Undo.plan(session, transactions).apply(session)
+        plan = Undo.plan(session, transactions)
+        plan.apply(session)
+    return plan.affected
 
 
 def contents(server: Server, database: str) -> dict[str, object]:

@@ -13,6 +13,7 @@ from kingbus_node.cli.app import main
     [
         ("--rewind --rebuild", "not both"),
         ("--dry-run", "need --rewind or --rebuild"),
+        ("--accept-differences", "need --rewind or --rebuild"),
         ("--rewind --from 127.0.0.1:1", "need --rebuild"),
         ("--rewind --user repl", "--password-file"),
         ("--rewind --dry-run -o json", "excludes --output"),

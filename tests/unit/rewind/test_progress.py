@@ -5,12 +5,17 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.provision.journal import Command
+from kingbus_node.rewind.affected import AffectedTables, Doubt
+from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
 from kingbus_node.util.typed_json import encode
 
+ORDERS, ITEMS = TableName("shop", "orders"), TableName("shop", "items")
+DOUBT = Doubt(Obstacle.CASCADE, "why")
 UNDONE = {
     "command": "source rejoin --rewind",
     "before": "0-2-5,0-1-9",
@@ -21,7 +26,7 @@ UNDONE = {
     "origin": "",
     "result": {"action": "rewound", "errant_gtids": "0-1-8 to 0-1-9", "transactions": 2, "saved_to": "/errant.binlog"},
 }
-"""The record that is committed with an undo, as every release stores it."""
+"""The record that is committed with an undo, as the releases that compared nothing stored it."""
 
 
 def stored(**changes):
@@ -56,12 +61,26 @@ def test_phase_of_a_stored_record(changes, phase):
 def test_each_step_stores_the_released_format():
     kept = ServerGtids(MariadbState.parse("0-2-5,0-1-7"), applied=MariadbState.parse("0-1-7"))
     result = RejoinResult("rewound", "0-1-8 to 0-1-9", 2, "/errant.binlog")
-    undone = RejoinProgress.of(None).with_data(MariadbState.parse("0-2-5,0-1-9"), kept, result)
-    assert (undone.phase, undone.result, encode(undone.record)) == (RejoinPhase.SETTING_GTIDS, result, UNDONE)
+    record = UNDONE | {"affected": {"tables": [["shop", "orders"]], "doubt": ["cascade", "why"]}}
+    undone = RejoinProgress.of(None).with_affected(AffectedTables(frozenset([ORDERS]), DOUBT))
+    undone = undone.with_data(MariadbState.parse("0-2-5,0-1-9"), kept, result)
+    assert (undone.phase, undone.result, encode(undone.record)) == (RejoinPhase.SETTING_GTIDS, result, record)
 
     joining = undone.with_gtids().with_other_id(ServerIdentity(1), "77")
     assert joining.phase is RejoinPhase.JOINING
-    assert encode(joining.record) == UNDONE | {"executed": None, "server_id": "1", "other_id": "77"}
+    assert encode(joining.record) == record | {"executed": None, "server_id": "1", "other_id": "77"}
+
+
+@pytest.mark.parametrize(("action", "names"), [("rewound", None), ("rebuilt", frozenset()), ("rejoined", frozenset())])
+def test_rewind_whose_record_names_no_tables_compares_all(action, names):
+    assert stored(result={"action": action}).affected == AffectedTables(names)
+
+
+def test_second_undo_keeps_the_tables_and_the_doubt_of_the_first():
+    first = RejoinProgress.of(None).with_affected(AffectedTables(frozenset([ORDERS]), DOUBT))
+    second = stored(affected=encode(first.record)["affected"]).with_affected(AffectedTables(frozenset([ITEMS])))
+    assert second.affected == AffectedTables(frozenset([ORDERS, ITEMS]), DOUBT)
+    assert second.with_affected(AffectedTables(None)).affected == AffectedTables(None, DOUBT)
 
 
 def test_own_server_id_outlasts_several_others():

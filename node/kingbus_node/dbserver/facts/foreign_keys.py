@@ -1,7 +1,7 @@
 """The foreign keys that change other rows with those of a table, by CASCADE or SET NULL.
 
 InnoDB's own list of foreign keys is read, because MariaDB's other lists open every table. That list may not tell two
-tables or two keys apart. A key then counts for both tables, and its columns are unknown.
+tables or two keys apart. A key then counts for both tables, and its columns or its own table are unknown.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.dbserver.queries import Queries
 
 _ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
@@ -20,7 +21,7 @@ _LISTED_LENGTH: Final = 193
 
 @dataclass(frozen=True, slots=True)
 class CascadingKey:
-    child: str  # the table whose rows it changes, as a user would write it
+    child: TableName | None  # the table whose rows it changes; None if it is unknown
     referenced: tuple[str, ...]  # the columns that it refers to, in lower case; none if they are unknown
     on_delete: bool
     on_update: bool
@@ -72,10 +73,15 @@ def _file_names(server: Queries, database: str, table: str) -> list[str]:
     return [str(name) for (name,) in rows]
 
 
-def _table_name(server: Queries, listed: str) -> str:
-    """Return a name in InnoDB's list as a user would write it."""
-    parts = listed.split("/", 1)
+def _table_name(server: Queries, listed: str) -> TableName | None:
+    """Return the table that has a name in InnoDB's list; None if the name is cut or ambiguous."""
+    parts = listed.split("/")
     if not server.dialect.has_data_dictionary:
+        if len(listed) >= _LISTED_LENGTH:
+            return None
         decode = "SELECT CONVERT(CAST({} AS BINARY) USING filename)"
-        parts = [server.value(decode.format(quote(part))) or part for part in parts]
-    return ".".join(parts)
+        parts = [server.value(decode.format(quote(part.removesuffix("@@@")))) or part for part in parts]
+    if len(parts) != len(TableName._fields):
+        return None
+    name = TableName(*parts)
+    return None if read_table(server, name) is None else name
