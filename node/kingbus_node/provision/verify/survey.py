@@ -36,8 +36,8 @@ class SuspectRows:
 
 def list_tables(servers: Servers, scope: Scope) -> list[Catalog]:
     """Return the catalogs of the expected and of the actual server."""
-    origin = servers.expected.snapshot.dialect
-    return _listing(lambda: [Catalog(side.snapshot, scope, origin) for side in servers.sides])
+    origin, copy = (side.snapshot.dialect for side in servers.sides)
+    return _listing(lambda: [Catalog(side.snapshot, scope, origin, copy) for side in servers.sides])
 
 
 def list_other_objects(servers: Servers, scope: Scope) -> list[dict[ObjectName, Fingerprint]]:
