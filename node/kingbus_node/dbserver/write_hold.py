@@ -22,8 +22,8 @@ from kingbus_node.dbserver.fingerprints import neutralize_session
 TIME_LIMIT_ERRORS: Final = (1969, 3024)
 """MariaDB's and MySQL's errors for a statement that has exceeded `time_limit`."""
 
-_USABLE: Final = 0.6  # seconds from the request for a lock until its user should give up
-_LONGEST: Final = 0.7  # and until its session is killed
+_USABLE: Final = 0.5  # seconds from the request for a lock until its user should give up
+_LONGEST: Final = 0.6  # and until its session is killed
 _IDLE_TIMEOUT: Final = 31_536_000
 _SETUP: Final = (
     # InnoDB locks the table only inside a transaction. Its lock is the one that a prepared XA transaction keeps.

@@ -65,6 +65,7 @@ class RowCheck:
         self._key = suspect.key
         self._pending = [_piece(pair, 1) for pair in suspect.pairs]
         self.rows = suspect.equal_rows
+        self._surveyed = suspect.row_counts
         self._may_use_key = True
         self._may_lock_table = servers.source.session.grants.has("LOCK TABLES", f"{name.database}.*")
         self._is_busy = False  # a lock on the table has failed
@@ -79,8 +80,11 @@ class RowCheck:
         is_settled = self._settle()
         if self._is_different:
             self.rows += sum(piece.rows for piece in self._pending)
-            ranges = (*self._named, *describe_ranges(self._original, self._wide))
-            yield Difference(self._name, DifferenceKind.ROWS, (), self.rows, self.rows + self._surplus, ranges)
+            counts = self.rows, self.rows + self._surplus
+            if not is_settled and self._surveyed is not None:  # the sizes of the pending ranges are only estimates
+                counts = self._surveyed
+            ranges = (*describe_ranges(self._original, self._wide), *self._named)
+            yield Difference(self._name, DifferenceKind.ROWS, (), *counts, ranges)
         if not is_settled:
             yield Uncompared(self._name, f"in part, {self._obstacle}" if self._is_different else self._obstacle)
 
@@ -215,15 +219,16 @@ class RowCheck:
     def _read_exactly(self, pieces: Sequence[_Piece], lock: str) -> list[Pair] | None:
         """Return the sums at one position, or None if the lock was not granted, or did not last for long enough."""
         servers, requested = self._servers, time.monotonic()
+        started = None
         with servers.holder.hold(lock) as hold:
             if hold is None:
                 self._obstacle = f"it seems to differ, but transactions on {servers.source.address} kept it locked"
-                return None
-            self._obstacle = "it seems to differ, but could not be read on both servers while its writes were held up"
-            started = self._start_held(pieces, hold) if servers.begin_held(hold) else None
-            is_exact = started is not None and hold.is_intact()
+            else:
+                self._obstacle = "it seems to differ, but both servers could not be read while its writes were held up"
+                started = self._start_held(pieces, hold) if servers.begin_held(hold) else None
+                started = started if hold.is_intact() else None
         servers.tick(time.monotonic() - requested)  # the writers get at least half of the time
-        return self._pairs(pieces, started) if is_exact and started is not None else None
+        return None if started is None else self._pairs(pieces, started)
 
     def _start_held(self, pieces: Sequence[_Piece], hold: Hold) -> list[_Sums] | None:
         """Start the sums, and return them as soon as no later write can affect them; None if that is too late."""

@@ -33,6 +33,12 @@ class SuspectRows:
     pairs: list[Pair] = field(default_factory=list)
     equal_rows: int = 0
 
+    @property
+    def row_counts(self) -> tuple[int, int] | None:
+        """The table's rows on the expected and on the actual server, if it was read."""
+        expected, actual = sum(pair.expected.rows for pair in self.pairs), sum(pair.actual.rows for pair in self.pairs)
+        return (self.equal_rows + expected, self.equal_rows + actual) if self.pairs else None
+
 
 def list_tables(servers: Servers, scope: Scope) -> list[Catalog]:
     """Return the catalogs of the expected and of the actual server."""
