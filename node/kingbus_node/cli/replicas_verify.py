@@ -55,13 +55,12 @@ def _read_cluster(client: AdminClient) -> Cluster:
         view, serving = read_cluster(client), client.get("/v1/serving")
     except NoResponseError as error:
         raise OperationError(error.message, Reason.LOGIN) from error
-    filters = {
-        str(field(one, "user")): TableFilter(
-            *(tuple(map(str, items(field(one, key)))) for key in ("include", "exclude"))
-        )
-        for one in items(field(serving, "filters"))
-    }
-    return Cluster(view, filters)
+    return Cluster(view, {str(field(one, "user")): _table_filter(one) for one in items(field(serving, "filters"))})
+
+
+def _table_filter(reported: object) -> TableFilter:
+    include, exclude = (tuple(map(str, items(field(reported, key)))) for key in ("include", "exclude"))
+    return TableFilter(include, exclude)
 
 
 def _as_lines(verdict: Verdict, server: Address, expected: Address | None) -> Sequence[str]:
