@@ -6,8 +6,9 @@ import json
 import os
 import random
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import asdict
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -29,9 +30,12 @@ from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli.app import main
+from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName, Part, digest
+from kingbus_node.restore.backup_chain import choose_chain
 from kingbus_node.restore.select_archive import open_archive
+from kingbus_node.restore.served_log import Restore
 
 FILES = ["one", "store", "one", "store", "file", "one", "store", "one", "store", "file", "one", "store", "one", "store"]
 """Six transactions, each in its own object. A binlog file starts before the first, third and fifth."""
@@ -373,3 +377,33 @@ def test_prune_deletes_parts_of_killed_runs_only(make) -> None:
             os.utime(path, (old, old))
     assert archive.run("backup", "prune", "--keep", 1).exit_code == 0
     assert {key: item.number for key, item in archive.store.stored_parts().items()} == {finished: 6, running: 6}
+
+
+def chosen(archive: Archive, tmp_path: Path, wanted: str | None = None) -> tuple[str, str, str]:
+    """Return the two backups that a verification would use, and the GTIDs at which its replay would stop."""
+    catalog = archive.catalog
+    chain = choose_chain(catalog, list_backups(catalog), wanted, partial(Restore, catalog, tmp_path / "log", 1 << 30))
+    with closing(chain.restore):
+        return chain.first.id, chain.last.id, str(chain.restore.state.executed or "")
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_verification_replays_to_the_next_dump_with_fingerprints(make, tmp_path: Path, flavor: Flavor) -> None:
+    archive, fingerprints = make(flavor), Fingerprints(Dialect(flavor, "1"), {})
+    up_to = partial(gtids_up_to, archive.source)
+    empty = archive.add(0)
+    assert chosen(archive, tmp_path) == (empty, empty, "")
+    first, second = archive.add(2, fingerprints), archive.add(5, fingerprints)
+    archive.add(5, kind=BackupKind.COMMAND)
+    without = archive.add(6)
+    ahead = archive.add(7, fingerprints)
+    assert chosen(archive, tmp_path) == (first, second, up_to(5))
+    assert chosen(archive, tmp_path, empty) == (empty, first, up_to(2))
+    assert chosen(archive, tmp_path, without) == (without, without, up_to(6))
+    with pytest.raises(OperationError, match="does not have"):
+        chosen(archive, tmp_path, ahead)
+    lagging = archive.add(4, fingerprints)  # of a replica that is behind the previous backup
+    assert chosen(archive, tmp_path) == (first, lagging, up_to(4))
+    assert chosen(archive, tmp_path, second) == (second, second, up_to(5))
+    archive.objects()[2].unlink()
+    assert chosen(archive, tmp_path) == (lagging, lagging, up_to(4))
