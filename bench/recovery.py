@@ -1,15 +1,13 @@
-"""The measurements of ``make bench-archive`` for backups and restores: their speed, and their memory."""
+"""The measurements of ``make bench-archive`` for the speed of a replay and for memory, and their helpers."""
 
 from __future__ import annotations
 
 import os
 import shlex
 import shutil
-import statistics
 import subprocess
 import sys
 import time
-from collections import defaultdict
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -34,11 +32,10 @@ from kingbus_node.demo.waiting import wait_until
 
 _MYSQL = SOURCE[Flavor.MYSQL]
 _CLIENTS = 8
-_ROUNDS = 3
 _MEMORY_MB = 300
-_BULK: Options = {"innodb-doublewrite": "OFF", "innodb-flush-method": "nosync", "innodb-buffer-pool-size": "256M"}
-_NO_REDO = "ALTER INSTANCE DISABLE INNODB REDO_LOG"
-_TABLE = "(id INT PRIMARY KEY AUTO_INCREMENT, who CHAR(36), cents INT, note VARCHAR(4000))"
+BULK: Options = {"innodb-doublewrite": "OFF", "innodb-flush-method": "nosync", "innodb-buffer-pool-size": "256M"}
+NO_REDO = "ALTER INSTANCE DISABLE INNODB REDO_LOG"
+TABLE = "(id INT PRIMARY KEY AUTO_INCREMENT, who CHAR(36), cents INT, note VARCHAR(4000))"
 _SEED_BYTES = 16_000_000  # further apart than zstd looks back, so copies compress no better than new rows
 
 
@@ -46,6 +43,8 @@ class Run(NamedTuple):
     seconds: float
     peaks: list[float]
     """The peak resident MB of the command and of each Kingbus child process. Shared libraries count in each."""
+    loaded: float
+    """The seconds after which the last client program was seen running; 0 if none was."""
 
 
 def _row(size: int) -> str:
@@ -68,14 +67,14 @@ def write_transactions(source: Server, transactions: int, rows: int) -> None:
     source.sql("FLUSH BINARY LOGS")
 
 
-def _filled(pool: Pool, gigabytes: float, row_bytes: int) -> tuple[Server, int]:
+def filled_source(pool: Pool, gigabytes: float, row_bytes: int) -> tuple[Server, int]:
     """Start a source with unlogged tables of that size. Return it, and how many copies of shop.seed they hold."""
-    source = pool.server(_MYSQL, {**_BULK, "max-binlog-size": "256M"})
+    source = pool.server(_MYSQL, {**BULK, "max-binlog-size": "256M"})
     source.sql(
         "SET sql_log_bin = 0, cte_max_recursion_depth = 1000000",
-        _NO_REDO,
+        NO_REDO,
         "CREATE DATABASE shop",
-        *(f"CREATE TABLE shop.{name} {_TABLE}" for name in ("seed", "t0", "t1")),
+        *(f"CREATE TABLE shop.{name} {TABLE}" for name in ("seed", "t0", "t1")),
         "INSERT INTO shop.seed (who, cents, note) WITH RECURSIVE n (i) AS "
         f"(SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {_SEED_BYTES // row_bytes}) "
         f"SELECT {_row(row_bytes)} FROM n",
@@ -96,11 +95,11 @@ def _copy_seed(source: Server, prefix: str, copies: int, *, logged: bool) -> Non
         list(clients.map(copy, range(copies)))
 
 
-def _bucket(store: ObjectStore) -> dict[str, object]:
+def new_bucket(store: ObjectStore) -> dict[str, object]:
     return store.settings(url=f"s3://binlogs/{os.urandom(4).hex()}", interval="1s")
 
 
-def _archiving(pool: Pool, source: Server, archive: Mapping[str, object]) -> tuple[NodeProcess, Dba]:
+def start_archiving(pool: Pool, source: Server, archive: Mapping[str, object]) -> tuple[NodeProcess, Dba]:
     """Start a node, and wait until its archive exists."""
     source.sql("CREATE DATABASE IF NOT EXISTS first")
     node = pool.node(source, {"archive": archive})
@@ -114,9 +113,9 @@ def _wait_archived(source: Server, node: NodeProcess) -> None:
     wait_archived(node, 1800)
 
 
-def _measure(dba: Dba, arguments: list[str]) -> Run:
+def measure(dba: Dba, arguments: list[str]) -> Run:
     """Run a command. Its memory is the sum of the processes' own peaks, so it is never understated by sampling."""
-    log, peaks, before = dba.directory / "output", [], {}
+    log, peaks, before, loaded = dba.directory / "output", [], {}, 0.0
     with log.open("w") as output:
         started = time.monotonic()
         process = dba.start(arguments, output, output)
@@ -125,12 +124,14 @@ def _measure(dba: Dba, arguments: list[str]) -> Run:
             now = _python_peaks(process.pid)
             # A child that is seen only once may be about to execute a client program, with its parent's memory.
             peaks, before = max(peaks, [size / 1e6 for pid, size in now.items() if pid in before], key=sum), now
+            if set(children(process.pid)) - now.keys():
+                loaded = time.monotonic() - started
             with suppress(subprocess.TimeoutExpired):
                 process.wait(0.05)
     finally:
         process.terminate()
     assert process.returncode == 0, log.read_text()
-    return Run(time.monotonic() - started, peaks)
+    return Run(time.monotonic() - started, peaks, loaded)
 
 
 def _python_peaks(pid: int) -> dict[int, int]:
@@ -144,54 +145,26 @@ def _python_peaks(pid: int) -> dict[int, int]:
     return found
 
 
-def _time_pipeline(pipeline: str) -> float:
+def time_pipeline(pipeline: str) -> float:
     started = time.monotonic()
     subprocess.run(["bash", "-o", "pipefail", "-c", pipeline], check=True)
     return time.monotonic() - started
 
 
-def _client(server: Server, program: str) -> str:
+def client_command(server: Server, program: str) -> str:
     return f"{server.binaries.dump.with_name(program)} --no-defaults -h127.0.0.1 -P{server.port} -uroot"
 
 
-def _memory_figure(name: str, run: Run) -> None:
+def memory_figure(name: str, run: Run) -> None:
     value = f"{' + '.join(f'{peak:.0f}' for peak in run.peaks)} MB in a run of {run.seconds:.1f} s"
     figure(f"memory of {name}", value, sum(run.peaks), _MEMORY_MB, "MB", at_least=False)
-
-
-def backup(pool: Pool, store: ObjectStore, log: Report, gigabytes: float) -> None:
-    """Time ``backup create``, to a directory and to a bucket, against ``mysqldump | zstd`` to a file."""
-    source, _ = _filled(pool, gigabytes, 200)
-    (directory := pool.directory / "archive").mkdir()
-    places = {}
-    for name, archive in (("a directory", {"url": f"file://{directory}", "interval": "1s"}), ("S3", _bucket(store))):
-        node, places[name] = _archiving(pool, source, archive)
-        node.stop()
-    file, piped, runs = pool.directory / "dump.zst", [], defaultdict(list)
-    dump = (
-        f"{_client(source, 'mysqldump')} --all-databases --single-transaction --routines --events --set-gtid-purged=ON"
-    )
-    for _ in range(_ROUNDS):
-        settle()
-        piped.append(_time_pipeline(f"{dump} | zstd -q > {file}"))
-        for name, dba in places.items():
-            settle()
-            runs[name].append(_measure(dba, backup_arguments(source)))
-        ours = ", ".join(f"to {name} {done[-1].seconds:.1f} s" for name, done in runs.items())
-        log(f"mysqldump | zstd {piped[-1]:.1f} s ({file.stat().st_size / 1e6:.0f} MB), backup create {ours}")
-    theirs = statistics.median(piped)
-    for name, done in runs.items():
-        took = statistics.median(run.seconds for run in done)
-        value = f"{took:.1f} s, mysqldump | zstd {theirs:.1f} s"
-        figure(f"backup of {gigabytes:g} GB to {name}", value, took / theirs, 1.1, "x", at_least=False)
-        _memory_figure(f"backup create to {name}", max(done, key=lambda run: sum(run.peaks)))
 
 
 def restore(pool: Pool, store: ObjectStore, _log: Report, transactions: int) -> None:
     """Time the replay of ``restore --into``, including start-up, against ``mysqlbinlog | mysql`` from local files."""
     source = pool.server(_MYSQL)
-    node, dba = _archiving(pool, source, _bucket(store))
-    _measure(dba, backup_arguments(source))
+    node, dba = start_archiving(pool, source, new_bucket(store))
+    measure(dba, backup_arguments(source))
     source.sql("FLUSH BINARY LOGS")
     backed_up, first = executed_gtids(source), len(source.binary_logs()) - 1  # a single GTID
     write_transactions(source, transactions, 3)
@@ -204,11 +177,11 @@ def restore(pool: Pool, store: ObjectStore, _log: Report, transactions: int) -> 
         options = {"sync-binlog": syncs, "innodb-flush-log-at-trx-commit": syncs}
         ours, theirs = pool.server(_MYSQL, options), pool.server(_MYSQL, options)
         for server in (ours, theirs):  # both start from the loaded backup
-            _measure(dba, restore_arguments(server, f"--until-gtid={backed_up}"))
+            measure(dba, restore_arguments(server, f"--until-gtid={backed_up}"))
         settle()
-        run = _measure(dba, restore_arguments(ours))
+        run = measure(dba, restore_arguments(ours))
         settle()
-        piped = _time_pipeline(f"{read} | {_client(theirs, 'mysql')} --ssl-mode=DISABLED")
+        piped = time_pipeline(f"{read} | {client_command(theirs, 'mysql')} --ssl-mode=DISABLED")
         assert differences(source, ours) == differences(source, theirs) == []
         value = f"{run.seconds:.1f} s, mysqlbinlog | mysql {piped:.1f} s"
         figure(
@@ -228,12 +201,12 @@ def memory(pool: Pool, store: ObjectStore, log: Report, gigabytes: float) -> Non
 
     To save time, rows are wide, and those of the binlogs go to BLACKHOLE tables. The disk needs 3.5 times the size.
     """
-    source, copies = _filled(pool, gigabytes, 3_900)
-    node, dba = _archiving(pool, source, _bucket(store))
+    source, copies = filled_source(pool, gigabytes, 3_900)
+    node, dba = start_archiving(pool, source, new_bucket(store))
     count = "SELECT (SELECT COUNT(*) FROM shop.t0) + (SELECT COUNT(*) FROM shop.t1)"
     rows = copies * int(text(source.value("SELECT COUNT(*) FROM shop.seed")))
     log(f"wrote {rows} rows")
-    _memory_figure(f"backup create, {gigabytes:g} GB", _measure(dba, backup_arguments(source)))
+    memory_figure(f"backup create, {gigabytes:g} GB", measure(dba, backup_arguments(source)))
     source.sql("SET sql_log_bin = 0", "DROP TABLE shop.t0, shop.t1")  # frees the disk
     source.sql(
         *(
@@ -248,8 +221,8 @@ def memory(pool: Pool, store: ObjectStore, log: Report, gigabytes: float) -> Non
     for process in (node, source):
         process.kill()
         shutil.rmtree(process.data)
-    _memory_figure(f"binlogs search, {gigabytes:g} GB", _measure(dba, search_arguments("shop.sink*", "--type=insert")))
-    server = pool.server(_MYSQL, {**_BULK, "log-replica-updates": "OFF"})
-    server.sql("SET sql_log_bin = 0", _NO_REDO)
-    _memory_figure(f"restore --into, {gigabytes:g} GB", _measure(dba, restore_arguments(server)))
+    memory_figure(f"binlogs search, {gigabytes:g} GB", measure(dba, search_arguments("shop.sink*", "--type=insert")))
+    server = pool.server(_MYSQL, {**BULK, "log-replica-updates": "OFF"})
+    server.sql("SET sql_log_bin = 0", NO_REDO)
+    memory_figure(f"restore --into, {gigabytes:g} GB", measure(dba, restore_arguments(server)))
     assert (executed_gtids(server), server.value(count)) == (gtids, rows)
