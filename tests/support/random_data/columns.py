@@ -41,7 +41,7 @@ _MOMENTS = (
     "0000-00-00 00:00:00", "1970-01-01 00:00:01", "2038-01-19 03:14:07", "2021-10-31 00:30:00", "2021-10-31 01:30:00",
     "2021-10-31 02:30:00", "2021-03-28 02:30:00", "2021-12-31 23:59:59", "2100-01-01 00:00:00",
 )  # fmt: skip
-_SHAPES = {
+SHAPES = {
     "POINT": ("POINT({0} {1})",),
     "LINESTRING": ("LINESTRING({0} {1}, 1 2, {1} {0})",),
     "POLYGON": ("POLYGON((0 0, {0} 0, {0} {1}, 0 0))",),
@@ -257,7 +257,7 @@ def _text(name: str, dice: Dice) -> ColumnType:
         ("INT", f"CHAR_LENGTH({base})"),
         ("VARCHAR(40)", f"HEX(LEFT({base}, 4))"),
         (f"VARCHAR(8) COLLATE `{collation}`", f"LEFT({base}, 3)"),
-        ("VARCHAR(20) CHARACTER SET utf8mb4", f"CONCAT(LENGTH({base}), {suffix})"),
+        ("VARCHAR(20) CHARACTER SET utf8mb4", f"IF(LENGTH({base}) > 1, {suffix}, NULL)"),
     ]
     return ColumnType(
         f"{name}{size}{compressed} CHARACTER SET {charset} COLLATE `{collation}`",
@@ -336,11 +336,11 @@ def _json(dice: Dice) -> ColumnType:
 
 
 def _geometry(dice: Dice) -> ColumnType:
-    name = dice.deal("shapes", ["GEOMETRY", *_SHAPES])
+    name = dice.deal("shapes", ["GEOMETRY", *SHAPES])
     fixed = dice.choice([None, 0, 4326]) if dice.since(mysql=(8, 0)) else None
 
     def value() -> str:
-        shape = dice.choice(_SHAPES.get(name) or dice.choice(list(_SHAPES.values())))
+        shape = dice.choice(SHAPES.get(name) or dice.choice(list(SHAPES.values())))
         text = shape.format(repr(dice.uniform(1, 89)), repr(dice.uniform(-89, -1)))
         return f"ST_GeomFromText('{text}', {dice.choice([0, 3857, 4326]) if fixed is None else fixed})"
 

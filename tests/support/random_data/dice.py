@@ -49,7 +49,7 @@ _VALUE_MODES = (
 _MARIADB_MODES = ("EMPTY_STRING_IS_NULL", "SIMULTANEOUS_ASSIGNMENT", "TIME_ROUND_FRACTIONAL", "ORACLE", "MSSQL")
 _ODD_NAMES = (
     "a b", "a`b", "it's", 'a"b', "a.b", "a/b", "a\\b", "100%", "a_b", "größe", "表", "a;b", "-- a", "/* a", "a */",
-    "#a", "a\nb", "a\tb", "{a}", "%s", "?", "@a", "$$", ";;", "a,b", "(a)", "SELECT", "Ab", "x" * 58,
+    "#a", "a\nb", "a\tb", "{a}", "%s", "?", "@a", "$$", ";;", "a,b", "(a)", "SELECT", "Ab", "x" * 56,
 )  # fmt: skip
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from support.random_data.columns import ColumnType, random_type, timestamp
+from support.random_data.columns import SHAPES, ColumnType, random_type, timestamp
 from support.random_data.dice import ZONES, Dice
 from support.random_data.parts import LAX_MODE, Part
 from support.random_data.session import quote_name, quote_text
@@ -88,7 +88,7 @@ class RandomTable:
 
     def _column(self, *, is_key: bool = False) -> _Column:
         dice, kind = self._dice, random_type(self._dice)
-        while (is_key and kind.key_part is None) or (self._engine == "MEMORY" and kind.is_blob):
+        while (is_key and kind.key_part is None) or not self._can_store(kind):
             kind = random_type(dice)
         is_nullable = self._key == "nullable unique" if is_key else self._engine != "CSV" and dice.chance(0.7)
         attributes = f" DEFAULT {dice.choice(kind.defaults)}" if kind.defaults and dice.chance(0.3) else ""
@@ -97,6 +97,11 @@ class RandomTable:
         if dice.chance(0.1):
             attributes += " COMMENT " + quote_text(dice.choice(["it's", "größe;\n", "a\\", "*/ AUTO_INCREMENT=5"]))
         return _Column(quote_name(dice.name("c")), kind, is_nullable, attributes)
+
+    def _can_store(self, kind: ColumnType) -> bool:
+        if self._engine == "CSV":  # it takes an ENUM's invalid value, and then reports the table as crashed
+            return not kind.sql.startswith("ENUM")
+        return self._engine != "MEMORY" or not kind.is_blob
 
     def _generate(self, base: _Column) -> str:
         dice = self._dice
@@ -123,7 +128,7 @@ class RandomTable:
             options.append("COMMENT=" + quote_text("it's a\\ täble;\n"))
         if self._is_versioned:
             options.append("WITH SYSTEM VERSIONING")
-        has_shapes = any("POINT" in c.type.sql or "GEOM" in c.type.sql for c in self._columns)
+        has_shapes = any(column.type.sql.startswith(("GEOMETRY", *SHAPES)) for column in self._columns)
         if self._key == "counter" and self._engine == "INNODB" and not has_shapes and dice.chance(0.4):
             ranges = "RANGE (id) (PARTITION low VALUES LESS THAN (4), PARTITION high VALUES LESS THAN MAXVALUE)"
             options.append(f"PARTITION BY {dice.choice(['HASH (id) PARTITIONS 3', 'KEY () PARTITIONS 2', ranges])}")
