@@ -153,6 +153,8 @@ class _Reader:
         ):
             key = _text(row[database]), _text(row[name])
             stable = {f"{table}.{label}": value for label, value in row.items() if label not in _VOLATILE}
+            if row.get("DATA_TYPE") == b"timestamp":  # MySQL shows it in the time zone of the CREATE TABLE
+                stable.pop("COLUMNS.COLUMN_DEFAULT", None)
             self._add(key, Aspect.DEFINITION, stable)
             yield key, row
 
@@ -177,6 +179,8 @@ class _Reader:
             self._add(key, Aspect.COUNTER, {"AUTO_INCREMENT": counter})
         for check in re.findall(rb" CHECK (\(.*\))", created):
             self._add(key, Aspect.DEFINITION, {"CHECK": check})
+        for name, default in re.findall(rb"\n  (`.*`) timestamp.* DEFAULT ('[^']*'|\w+)", created):
+            self._add(key, Aspect.DEFINITION, {"column": name, "DEFAULT": default})
         self._read_column_values(key, columns)
 
     def _expressions(self, column: dict[str, str]) -> list[str]:
