@@ -107,6 +107,11 @@ class Copies:
         copy.sql(dialect.reset_binlogs, *(["SET GLOBAL gtid_slave_pos = ''"] if copy.flavor is Flavor.MARIADB else []))
         remove_schema(self._source, logged=True)
 
+    def _copy_differences(self, expected: Contents) -> dict[Subject, str]:
+        found = differences(expected, read_contents(self._copy))
+        is_same_release = self._copy.binaries.release == self._source.binaries.release
+        return {subject: text for subject, text in found.items() if is_same_release or subject.aspect != Aspect.CATALOG}
+
     def _check_restore(self, schema: RandomSchema, expected: Contents) -> None:
         wait_gtids_archived(self._source, self._node)
         backup = self._run([*backup_arguments(self._source), "-o", "json"])
@@ -116,7 +121,7 @@ class Copies:
         output = restore.stdout + restore.stderr
         if restore.returncode != 0 and "--accept-differences" not in output:
             raise Failure(f"restore --into failed:\n{output}")
-        if found := differences(expected, read_contents(self._copy)):
+        if found := self._copy_differences(expected):
             raise _differing(f"the copy differs, and restore --into exited with {restore.returncode}", found, schema)
         if restore.returncode != 0 or "not compared" in output.lower():
             raise Failure(f"the copy is equal, but restore --into does not say so:\n{output}")
@@ -126,7 +131,7 @@ class Copies:
         with self._writing([part for part in schema.parts.values() if part.write], schema.dice) as writes:
             code, named, output = self._verify()
         wait_caught_up(self._source, self._copy)
-        if found := _without_counters(differences(read_contents(self._source), read_contents(self._copy))):
+        if found := _without_counters(self._copy_differences(read_contents(self._source))):
             raise _differing("replication itself has changed the copy", found, schema)
         if code != 0:
             parts = (number for number, part in schema.parts.items() if _named(part, named))

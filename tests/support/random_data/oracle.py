@@ -60,11 +60,19 @@ _VOLATILE = frozenset(
         "VERSION",
     ]
 )
+_PORTABLE = (
+    ".TABLE_NAME", ".ENGINE", ".COLUMN_NAME", ".IS_NULLABLE", ".DATA_TYPE", ".INDEX_NAME", ".NON_UNIQUE", "_POSITION",
+    "_COMMENT", "_RULE", ".PARTITION_NAME", ".SECURITY_TYPE", ".ACTION_STATEMENT", ".ACTION_ORDER", ".ROUTINE_DEFINITION",
+    ".EVENT_DEFINITION", ".EXECUTE_AT", ".STARTS", ".ENDS", ".STATUS",
+)  # fmt: skip
+_ADDED_CONVERSION = re.compile(rb"convert\(| using \w+\)")
+"""MySQL adds these to an expression whenever it parses it again."""
 _SHOWN = 4
 
 
 class Aspect(StrEnum):
-    DEFINITION = "definition"
+    CATALOG = "catalog"  # definitions as the release spells them
+    DEFINITION = "definition"  # those parts that all releases show alike
     ROWS = "rows"
     RESULT = "result"  # of a view or a MERGE table, which follows from other objects
     COUNTER = "counter"  # the next value of AUTO_INCREMENT or of a sequence
@@ -153,9 +161,12 @@ class _Reader:
         ):
             key = _text(row[database]), _text(row[name])
             stable = {f"{table}.{label}": value for label, value in row.items() if label not in _VOLATILE}
+            if expression := row.get("GENERATION_EXPRESSION"):
+                stable["COLUMNS.GENERATION_EXPRESSION"] = _ADDED_CONVERSION.sub(b"", expression)
             if row.get("DATA_TYPE") == b"timestamp":  # MySQL shows it in the time zone of the CREATE TABLE
                 stable.pop("COLUMNS.COLUMN_DEFAULT", None)
-            self._add(key, Aspect.DEFINITION, stable)
+            self._add(key, Aspect.CATALOG, stable)
+            self._add(key, Aspect.DEFINITION, {label: stable[label] for label in stable if label.endswith(_PORTABLE)})
             yield key, row
 
     def _read_table(self, key: tuple[str, str], kind: str, engine: str, columns: list[dict[str, str]]) -> None:
@@ -178,7 +189,7 @@ class _Reader:
         for counter in re.findall(rb"\n\) ENGINE=\w+ AUTO_INCREMENT=(\d+)", created):
             self._add(key, Aspect.COUNTER, {"AUTO_INCREMENT": counter})
         for check in re.findall(rb" CHECK (\(.*\))", created):
-            self._add(key, Aspect.DEFINITION, {"CHECK": check})
+            self._add(key, Aspect.CATALOG, {"CHECK": check})
         for name, default in re.findall(rb"\n  (`.*`) timestamp.* DEFAULT ('[^']*'|\w+)", created):
             self._add(key, Aspect.DEFINITION, {"column": name, "DEFAULT": default})
         self._read_column_values(key, columns)
@@ -233,4 +244,4 @@ class _Reader:
         for user, host in self._session.texts(f"SELECT user, host FROM mysql.user WHERE user LIKE '{ACCOUNT_PREFIX}%'"):
             for statement in ("SHOW CREATE USER", "SHOW GRANTS FOR"):
                 for row in self._session.records(f"{statement} {quote_name(user)}@{quote_name(host)}"):
-                    self._add(("", user), Aspect.DEFINITION, {statement: next(iter(row.values()))})
+                    self._add(("", user), Aspect.CATALOG, {statement: next(iter(row.values()))})

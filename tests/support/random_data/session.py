@@ -55,7 +55,7 @@ class RawSession:
             host="127.0.0.1", port=server.port, user="root", autocommit=True, charset="utf8mb4", use_unicode=False,
             conv={}, read_timeout=300, ssl_disabled=True,
         )  # fmt: skip
-        self.run("SET sql_mode = ''")
+        self.run("SET sql_mode = 'ALLOW_INVALID_DATES'")  # without it, a CSV table with such a date reads as crashed
         self.run(f"SET time_zone = '+00:00', character_set_results = NULL, sql_log_bin = {logged:d}")
 
     def __enter__(self) -> Self:
