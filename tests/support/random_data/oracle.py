@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -62,8 +62,8 @@ _VOLATILE = frozenset(
 )
 _PORTABLE = (
     ".TABLE_NAME", ".ENGINE", ".COLUMN_NAME", ".IS_NULLABLE", ".DATA_TYPE", ".INDEX_NAME", ".NON_UNIQUE", "_POSITION",
-    "_COMMENT", "_RULE", ".PARTITION_NAME", ".SECURITY_TYPE", ".ACTION_STATEMENT", ".ACTION_ORDER", ".ROUTINE_DEFINITION",
-    ".EVENT_DEFINITION", ".EXECUTE_AT", ".STARTS", ".ENDS", ".STATUS",
+    "_COMMENT", "_RULE", ".PARTITION_NAME", ".SECURITY_TYPE", ".ACTION_STATEMENT", ".ACTION_ORDER",
+    ".ROUTINE_DEFINITION", ".EVENT_DEFINITION", ".EXECUTE_AT", ".STARTS", ".ENDS", ".STATUS",
 )  # fmt: skip
 _ADDED_CONVERSION = re.compile(rb"convert\(| using \w+\)")
 """MySQL adds these to an expression whenever it parses it again."""
@@ -205,24 +205,29 @@ class _Reader:
 
     def _read_column_values(self, key: tuple[str, str], columns: list[dict[str, str]]) -> None:
         """Read the constant defaults, and the members of ENUM and SET columns."""
-        table, session = quote_name(*key), self._session
         constant = [
-            f"DEFAULT({quote_name(column['COLUMN_NAME'])})"
+            quote_name(column["COLUMN_NAME"])
             for column in columns
             if column["COLUMN_DEFAULT"] not in ("", "NULL")
             and not re.search(r"\(|current_timestamp", column["COLUMN_DEFAULT"], re.IGNORECASE)
         ]
         if constant:
-            # The outer join gives a row even if the table has none, but then the defaults may read as NULL.
-            self._select(key, Aspect.DEFINITION, constant, f"(SELECT 1) one LEFT JOIN {table} ON TRUE LIMIT 1")
+            self._probe(key, constant, ["DEFAULT"])
         for column in columns:
             if column["DATA_TYPE"] in ("enum", "set"):
-                name, probe = quote_name(column["COLUMN_NAME"]), quote_name(key[0], "members")
                 numbers = [number + 1 if column["DATA_TYPE"] == "enum" else 1 << number for number in range(8)]
-                session.run(f"CREATE TEMPORARY TABLE {probe} ENGINE=MEMORY SELECT {name} FROM {table} LIMIT 0")
-                session.run(f"INSERT IGNORE INTO {probe} ({name}) VALUES {', '.join(f'({n})' for n in numbers)}")
-                self._select(key, Aspect.DEFINITION, [name, f"{name} + 0"], probe)
-                session.run(f"DROP TEMPORARY TABLE {probe}")
+                self._probe(key, [quote_name(column["COLUMN_NAME"])], numbers)
+
+    def _probe(self, key: tuple[str, str], columns: list[str], values: Sequence[object]) -> None:
+        """Store each value in temporary copies of some columns, and read the rows."""
+        probe, names = quote_name(key[0], "probe"), ", ".join(columns)
+        rows = ", ".join(f"({', '.join([str(value)] * len(columns))})" for value in values)
+        self._session.run(
+            f"CREATE TEMPORARY TABLE {probe} ENGINE=MyISAM SELECT {names} FROM {quote_name(*key)} LIMIT 0"
+        )
+        self._session.run(f"INSERT IGNORE INTO {probe} ({names}) VALUES {rows}")
+        self._select(key, Aspect.DEFINITION, columns, probe)
+        self._session.run(f"DROP TEMPORARY TABLE {probe}")
 
     def _select(self, key: tuple[str, str], aspect: Aspect, expressions: list[str], source: str) -> None:
         try:
