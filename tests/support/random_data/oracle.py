@@ -60,6 +60,7 @@ _VOLATILE = frozenset(
         "VERSION",
     ]
 )
+_IGNORED = _VOLATILE | {"CREATE_OPTIONS"}  # it has the row format that was asked for; ROW_FORMAT has the real one
 _PORTABLE = (
     ".TABLE_NAME", ".ENGINE", ".COLUMN_NAME", ".IS_NULLABLE", ".DATA_TYPE", ".INDEX_NAME", ".NON_UNIQUE", "_POSITION",
     "_COMMENT", "_RULE", ".PARTITION_NAME", ".SECURITY_TYPE", ".ACTION_STATEMENT", ".ACTION_ORDER",
@@ -160,7 +161,7 @@ class _Reader:
             f"SELECT * FROM information_schema.{table} WHERE {database} NOT IN {SYSTEM_SCHEMAS}"
         ):
             key = _text(row[database]), _text(row[name])
-            stable = {f"{table}.{label}": value for label, value in row.items() if label not in _VOLATILE}
+            stable = {f"{table}.{label}": value for label, value in row.items() if label not in _IGNORED}
             if expression := row.get("GENERATION_EXPRESSION"):
                 stable["COLUMNS.GENERATION_EXPRESSION"] = _ADDED_CONVERSION.sub(b"", expression)
             if row.get("DATA_TYPE") == b"timestamp":  # MySQL shows it in the time zone of the CREATE TABLE
