@@ -23,6 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from support.random_data.dice import TRAITS, install_named_zone
+from support.random_data.objects import ACCOUNT_HOST
 from support.random_data.oracle import Aspect, Contents, Subject, differences, read_contents
 from support.random_data.parts import Part, refusal
 from support.random_data.schema import RandomSchema, remove_schema
@@ -33,6 +34,7 @@ from support.servers.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.fingerprints import ObjectName
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
@@ -168,6 +170,8 @@ class Copies:
         found = _without_counters(differences(before, read_contents(self._copy)))
         changed = {schema.part_of(subject.name) for subject in found}
         code, named, output = self._verify()
+        if code not in (0, 1):
+            raise Failure(f"after unlogged changes, replicas verify exited with {code}:\n{output}")
         reported = {number for number, part in schema.parts.items() if _named(part, named)}
         lines = [f"not found: {changes.get(number)}" for number in changed - reported]
         lines += [f"equal, but reported: {schema.parts[number].names}" for number in reported - changed]
@@ -205,8 +209,9 @@ class Copies:
 
 def _named(part: Part, named: list[str]) -> bool:
     """Return whether one of a part's objects is among the names that a command has printed."""
-    ours = {f"{part.database}.{name}" for name in part.names}
-    return any(name in ours or name.startswith(tuple(f"'{user}'@" for user in part.names)) for name in named)
+    ours = {str(ObjectName.of_table(part.database, name)) for name in part.names}
+    ours |= {str(ObjectName.of_account(name, ACCOUNT_HOST)) for name in part.names}
+    return not ours.isdisjoint(named)
 
 
 def _without_counters(found: Mapping[Subject, str]) -> dict[Subject, str]:

@@ -9,6 +9,7 @@ from support.random_data.parts import Part
 from support.random_data.session import quote_name, quote_text
 
 ACCOUNT_PREFIX = "random"
+ACCOUNT_HOST = "10.%"
 
 
 def object_kinds(dice: Dice) -> list[Callable[[Dice, str], Part]]:
@@ -134,7 +135,7 @@ def _foreign_keys(dice: Dice, database: str) -> Part:
 def _account(dice: Dice, database: str) -> Part:
     names, (table,) = _names(dice, "t")
     user = ACCOUNT_PREFIX + dice.choice(["", " é", "'s", "@x"]) + str(dice.randrange(1000))
-    account = f"{quote_name(user)}@`10.%`"
+    account = f"{quote_name(user)}@{quote_name(ACCOUNT_HOST)}"
     statements = [
         f"CREATE TABLE {table} (a INT, b INT)",
         f"CREATE USER {account} IDENTIFIED BY 'a password' WITH MAX_USER_CONNECTIONS 7",
