@@ -23,7 +23,7 @@ TRAITS = {
     "odd-members": "ENUM and SET members that are empty, numbers, emoji or bytes",
     "odd-defaults": "defaults with emoji, bytes or all digits of a FLOAT",
     "negative-zero": "-0 in FLOAT and DOUBLE columns",
-    "typed-json": "decimals, dates and bytes in JSON documents",
+    "typed-json": "values in JSON documents whose text does not show their type",
     "zoned-columns": "generated columns that depend on the time zone",
     "mixed-sessions": "stored generated columns whose rows were written with different session settings",
     "emoji-code": "emoji in views, stored programs and expressions",
