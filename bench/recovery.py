@@ -21,7 +21,7 @@ from support.servers.fixtures import Pool
 from support.servers.long_runs import Report
 from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
-from support.servers.processes import children
+from support.servers.processes import children, command_line
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments
@@ -44,7 +44,7 @@ class Run(NamedTuple):
     peaks: list[float]
     """The peak resident MB of the command and of each Kingbus child process. Shared libraries count in each."""
     loaded: float
-    """The seconds after which the last client program was seen running; 0 if none was."""
+    """The seconds after which the client that loads a dump was last seen running; 0 if it never was."""
 
 
 def _row(size: int) -> str:
@@ -124,7 +124,7 @@ def measure(dba: Dba, arguments: list[str]) -> Run:
             now = _python_peaks(process.pid)
             # A child that is seen only once may be about to execute a client program, with its parent's memory.
             peaks, before = max(peaks, [size / 1e6 for pid, size in now.items() if pid in before], key=sum), now
-            if set(children(process.pid)) - now.keys():
+            if any(b"--binary-mode" in command_line(child) for child in children(process.pid)):
                 loaded = time.monotonic() - started
             with suppress(subprocess.TimeoutExpired):
                 process.wait(0.05)

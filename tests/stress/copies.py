@@ -12,6 +12,7 @@ A failure prints the options that repeat it, with only the parts of the schema t
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import random
 import signal
@@ -40,6 +41,7 @@ from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 
 _COMMAND_SECONDS = 240
+_WRITES = 100
 _WRITE_PAUSE = 0.01
 _FEWEST_TABLES = 30
 """With fewer, the server has refused too much of a schema for a run to mean anything."""
@@ -144,15 +146,16 @@ class Copies:
     def _writing(self, parts: list[Part], rng: random.Random) -> Iterator[list[str]]:
         """Write to the source inside the context. Yield the list of the statements that it has accepted."""
         done, writes = threading.Event(), []
+        # The same statements over and over, so that the values do not depend on the machine's speed.
+        script = [(part, part.write()) for part in rng.choices(parts, k=_WRITES if parts else 0)]
 
         def write() -> None:
             with RawSession(self._source, logged=True) as session:
-                while parts:
-                    part = rng.choice(parts)
+                for number, (part, statement) in enumerate(itertools.cycle(script)):
                     part.enter(session)
-                    if not refusal(session, statement := part.write()):
+                    if not refusal(session, statement):
                         writes.append(statement)
-                    if done.wait(_WRITE_PAUSE):
+                    if done.wait(_WRITE_PAUSE) and number >= _WRITES:
                         return
 
         with ThreadPoolExecutor(1) as threads:
