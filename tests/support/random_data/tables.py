@@ -99,8 +99,8 @@ class RandomTable:
         return _Column(quote_name(dice.name("c")), kind, is_nullable, attributes)
 
     def _can_store(self, kind: ColumnType) -> bool:
-        if self._engine == "CSV":  # it takes a JSON value or an ENUM's invalid one, and then cannot read the table
-            return not kind.sql.startswith(("ENUM", "JSON"))
+        if self._engine == "CSV":  # it takes values of these types after which it cannot read the table
+            return not kind.sql.startswith(("ENUM", "JSON")) and " COMPRESSED " not in kind.sql
         return self._engine != "MEMORY" or not kind.is_blob
 
     def _generate(self, base: _Column) -> str:
