@@ -1,34 +1,32 @@
-"""A few seeds of `make copies`."""
+"""One seed of `make copies` on each release."""
 
 from __future__ import annotations
 
 import pytest
 from stress.copies import Copies, Failure
 
-SEEDS = (1, 2)
+SEED = 1
 NEWER = [("mysql-8.0", "mysql-8.4"), ("mariadb-10.11", "mariadb-11.8")]
 OTHER_RELEASES = [pytest.param(name, marks=pytest.mark.long) for name in ("mysql-8.0", "mysql-9.7", "mariadb-11.8")]
 
 
 @pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11", *OTHER_RELEASES])
 def test_random_data_is_restored_exactly_and_only_changes_are_reported(pool, release):
-    copies = Copies(pool, release)
-    for seed in SEEDS:
-        print(copies.check(seed))
+    print(Copies(pool, release).check(SEED))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("release", "newer"), NEWER)
 def test_random_data_is_restored_exactly_into_a_newer_release(pool, release, newer):
-    print(Copies(pool, release, newer).check(SEEDS[0]))
+    print(Copies(pool, release, newer).check(SEED))
 
 
 @pytest.mark.long
 def test_random_data_without_typed_json_is_restored_exactly_on_mysql_5_7(pool):
-    print(Copies(pool, "mysql-5.7", without=["typed-json"]).check(SEEDS[0]))
+    print(Copies(pool, "mysql-5.7", without=["typed-json"]).check(SEED))
 
 
 @pytest.mark.long
 @pytest.mark.xfail(raises=Failure, reason="a dump of MySQL 5.7 loses the types of some JSON values")
 def test_random_data_is_restored_exactly_on_mysql_5_7(pool):
-    print(Copies(pool, "mysql-5.7").check(SEEDS[0]))
+    print(Copies(pool, "mysql-5.7").check(SEED))

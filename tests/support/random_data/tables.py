@@ -82,8 +82,9 @@ class RandomTable:
             statements += [self._update(dice.choice(self._columns)), f"DELETE FROM {self._quoted} LIMIT 1"]
         if self._has_indexes:
             statements += [f"ALTER TABLE {self._quoted} {self._alteration()}" for _ in range(dice.choice([0, 1, 1, 2]))]
-        # A replica computes generated columns and the times of row versions by itself.
-        write = None if self._generated or self._is_versioned else self._write
+        # A replica computes generated columns and the times of row versions by itself, and CSV stores a TIMESTAMP in
+        # the time zone of the session that writes it.
+        write = None if self._generated or self._is_versioned or self._engine == "CSV" else self._write
         return Part(self._database, [self._name], statements, self._changes(), write, self._zone)
 
     def _column(self, *, is_key: bool = False) -> _Column:
