@@ -855,7 +855,8 @@ spec:
                         required:
                         - name
                       toolImage:
-                        description: An image with the server's mysqldump or mariadb-dump, such as mysql:8.4 or mariadb:11.8.
+                        description: An image with the server's mysqldump or mariadb-dump. Only a Kingbus image of an earlier
+                          release needs one.
                         type: string
                         pattern: ^\S+$
                         minLength: 1
@@ -899,7 +900,6 @@ spec:
                     required:
                     - schedule
                     - credentialsSecretRef
-                    - toolImage
                     nullable: true
                 required:
                 - url

@@ -64,7 +64,7 @@ def take_scheduled_backup(stage: Sandbox) -> None:
     backups = yaml.safe_load(blocks("docs/kubernetes.md", "## Backup", "yaml")[0])["spec"]["archive"]["backups"]
     del backups["from"]
     pods = stage.restarts()
-    stage.patch(archive={"backups": {**backups, "schedule": "* * * * *", "toolImage": restore_pods.MYSQL_IMAGE}})
+    stage.patch(archive={"backups": {**backups, "schedule": "* * * * *"}})
     job, *_ = stage.wait(lambda: items("jobs", stage.namespace), "the schedule to start a job")
     output = restore_pods.job_output(stage, job["metadata"]["name"], "kingbus")
     stage.patch(archive={"backups": None})

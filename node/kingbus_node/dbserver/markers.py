@@ -38,8 +38,8 @@ class Mark(StrEnum):
 
     def remedy(self, server: object) -> str:
         if self is Mark.DIFFERS:
-            return f"Rebuild it, or repair it and run `kingbus replicas verify {server}`"
-        return f"Run `kingbus replicas verify {server}`"
+            return f"Rebuild it, or repair it and run `kingbus replicas verify {server} --clear-mark`"
+        return f"Run `kingbus replicas verify {server} --clear-mark`"
 
 
 def has_unfinished_work(server: Queries) -> bool:

@@ -735,11 +735,13 @@ class Backups(Model):
         description="Secret with the key my.cnf: a MySQL option file with the account that dumps, in a [client] "
         "section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup."
     )
-    tool_image: str = Field(
+    tool_image: str | None = Field(
+        default=None,
         min_length=1,
         max_length=512,
         pattern=r"^\S+$",
-        description="An image with the server's mysqldump or mariadb-dump, such as mysql:8.4 or mariadb:11.8.",
+        description="An image with the server's mysqldump or mariadb-dump. Only a Kingbus image of an earlier release "
+        "needs one.",
     )
     from_: Endpoint | None = Field(
         default=None,

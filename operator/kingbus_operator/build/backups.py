@@ -1,7 +1,7 @@
 """The CronJob that stores a backup in the archive, and then prunes the old ones.
 
-The Kingbus image has no dump tool, and the tool image has no Kingbus. So an init container copies the client programs
-to a shared volume, with their dynamic loader and libraries, which makes them independent of our image's C library.
+Nodes of earlier releases run a dump tool, which their image lacks. With ``toolImage``, an init container copies the
+client programs to a shared volume, with their dynamic loader and libraries, so that any C library will do.
 """
 
 from __future__ import annotations
@@ -91,6 +91,7 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
     resources = _REQUESTS if backups.resources is None else backups.resources
     common: Json = {"securityContext": container_security(inputs), **({"resources": resources} if resources else {})}
     tools: Json = {"name": "tools", "image": backups.tool_image, "command": ["sh", "-ec", COPY_TOOLS]}
+    init_containers = [] if backups.tool_image is None else [tools | common | {"volumeMounts": [_TOOLS]}]
     mounts = [{"name": file["name"], "mountPath": f"{CONFIG_DIR}/{file['name']}", "readOnly": True} for file in files]
     container: Json = {
         "name": CONTAINER,
@@ -101,6 +102,7 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
         **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
     }
     optional: Json = {
+        "initContainers": init_containers,
         "imagePullSecrets": [{"name": secret.name} for secret in spec.image_pull_secrets],
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
@@ -111,7 +113,6 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "securityContext": pod_security(inputs),
-        "initContainers": [tools | common | {"volumeMounts": [_TOOLS]}],
         "containers": [container | common],
         "volumes": [{"name": "tools", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}, *files],
         **{key: value for key, value in optional.items() if value},

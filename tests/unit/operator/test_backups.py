@@ -62,6 +62,10 @@ def test_job_is_no_node_and_gets_only_the_secrets_that_it_needs():
     assert pod["automountServiceAccountToken"] is False
 
 
+def test_job_without_a_tool_image_has_no_init_container():
+    assert "initContainers" not in job_template({"toolImage": None})["spec"]
+
+
 def test_job_takes_mounts_and_variables_of_the_pod_template_but_no_sidecar():
     mounts = [{"name": "shared", "mountPath": "/mnt"}, {"name": "data", "mountPath": "/data"}]
     node = {"name": "kingbus", "env": [{"name": "A", "value": "b"}], "volumeMounts": mounts, "args": ["x"]}
