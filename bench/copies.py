@@ -113,7 +113,7 @@ def _time_backups(source: Server, places: Mapping[str, Dba], log: Report, size: 
 def _restore(dba: Dba, server: Server) -> Run:
     run = measure(dba, restore_arguments(server))
     output = (dba.directory / "output").read_text()
-    assert "not compared" not in output.lower(), output
+    assert "all are equal" in output, output
     return run
 
 

@@ -127,7 +127,7 @@ class Copies:
             raise Failure(f"restore --into failed:\n{output}")
         if found := self._copy_differences(expected):
             raise _differing(f"the copy differs, and restore --into exited with {restore.returncode}", found, schema)
-        if restore.returncode != 0 or "not compared" in output.lower():
+        if restore.returncode != 0 or "all are equal" not in output:
             raise Failure(f"the copy is equal, but restore --into does not say so:\n{output}")
 
     def _check_equal_under_load(self, schema: RandomSchema) -> int:
