@@ -56,8 +56,8 @@ from kingbus_node.util.errors import CommandRejected, Rejection
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import ArchiveClient
+    from kingbus_node.archive.controller import ArchiveController
     from kingbus_node.archive.verification_records import VerificationRecord
-from kingbus_node.archive.controller import ArchiveController
 
 logger = logging.getLogger(__name__)
 
