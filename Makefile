@@ -147,6 +147,10 @@ archives: venv servers ## make uploads to an S3 server fail, and kill leaders me
 restores: venv servers ## restore to 50 random times and GTIDs, with kills, and compare with the source (ARGS="--flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.restores $(ARGS)
 
+.PHONY: copies
+copies: venv servers ## back up, restore and verify random schemas and values (ARGS="--rounds 20 --release mysql-8.4")
+	PYTHONPATH=tests $(PY) -m stress.copies $(ARGS)
+
 # The duration of `make differential` and `make hostile`.
 MINUTES := 10
 .PHONY: differential
@@ -219,7 +223,7 @@ bench-rewind: venv servers ## rejoin --rewind with 10 MB and 1 GB of tables, com
 	PYTHONPATH=tests $(PY) -m bench.rewind $(ARGS)
 
 .PHONY: bench-archive
-bench-archive: venv servers ## backups, restores, and what an archive costs (ARGS="backup restore memory --gigabytes 1")
+bench-archive: venv servers ## backups, restores, comparisons, and what an archive costs (ARGS="backup tables restore memory --gigabytes 1")
 	PYTHONPATH=tests $(PY) -m bench.archive $(ARGS)
 
 .PHONY: bench-search

@@ -140,7 +140,7 @@ def test_killed_replicas_add_is_finished(site, release, pool, pattern):
     site.archive()
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long(but="mariadb-ba3d801")
 def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool, tmp_path):
     config, bucket = tmp_path / "kingbus.yaml", tmp_path / "bucket"
     access = ["--config", config, "--defaults-file", site.login]
