@@ -133,11 +133,11 @@ class Copies:
     def _check_equal_under_load(self, schema: RandomSchema) -> int:
         replicate(self._copy, Upstream(self._node.port))
         with self._writing([part for part in schema.parts.values() if part.write], schema.dice) as writes:
-            code, named, output = self._verify()
+            code, named, _, output = self._verify()
         wait_caught_up(self._source, self._copy)
         if found := _without_counters(self._copy_differences(read_contents(self._source))):
             raise _differing("replication itself has changed the copy", found, schema)
-        if code != 0:
+        if code not in self._equal_codes:
             parts = (number for number, part in schema.parts.items() if _named(part, named))
             raise Failure(f"the replica is equal, but replicas verify exited with {code}:\n{output}", parts)
         return len(writes)
@@ -172,24 +172,37 @@ class Copies:
             changes = {n: part.change(session) for n, part in schema.parts.items() if n in schema.to_change}
         found = _without_counters(differences(before, read_contents(self._copy)))
         changed = {schema.part_of(subject.name) for subject in found}
-        code, named, output = self._verify()
-        if code not in (0, 1):
+        code, named, unsure, output = self._verify()
+        if code not in (1, *self._equal_codes):
             raise Failure(f"after unlogged changes, replicas verify exited with {code}:\n{output}")
         reported = {number for number, part in schema.parts.items() if _named(part, named)}
-        lines = [f"not found: {changes.get(number)}" for number in changed - reported]
+        in_doubt = {number for number, part in schema.parts.items() if _named(part, unsure)}
+        lines = [f"not found: {changes.get(number)}" for number in changed - reported - in_doubt]
         lines += [f"equal, but reported: {schema.parts[number].names}" for number in reported - changed]
-        if lines or code != (1 if changed else 0):
+        if lines or (code == 0) == bool(changed or unsure):
             raise Failure("\n".join([f"replicas verify exited with {code}", *lines, output]), changed ^ reported)
         return len(changed)
 
-    def _verify(self) -> tuple[int, list[str], str]:
-        """Run `replicas verify`. Return its exit code, the names of the objects that differ, and its output."""
+    @property
+    def _equal_codes(self) -> tuple[int, ...]:
+        """The exit codes for an equal replica. Two releases may spell a definition differently, which gives 3."""
+        return (0,) if self._source.binaries.release == self._copy.binaries.release else (0, 3)
+
+    def _verify(self) -> tuple[int, list[str], list[str], str]:
+        """Run `replicas verify`. Return its exit code, the names of the objects that differ and of those that two
+        releases may spell differently, and its output.
+        """
         admin = f"--admin=http://127.0.0.1:{self._node.admin_port}"
         done = self._run(
             ["replicas", "verify", f"127.0.0.1:{self._copy.port}", "--defaults-file=my.cnf", admin, "-ojson"]
         )
-        found = json.loads(done.stdout)["differences"] if done.stdout else []
-        return done.returncode, [finding["name"] for finding in found], done.stdout + done.stderr
+        result = json.loads(done.stdout) if done.stdout else {"differences": [], "uncompared": []}
+        found = [finding["name"] for finding in result["differences"]]
+        unsure = [finding["name"] for finding in result["uncompared"] if "spell" in finding["reason"]]
+        is_unexplained = done.returncode == 3 and (not unsure or len(unsure) < len(result["uncompared"]))
+        if is_unexplained:
+            raise Failure(f"replicas verify could not compare the servers:\n{done.stdout}{done.stderr}")
+        return done.returncode, found, unsure, done.stdout + done.stderr
 
     def _run(self, arguments: list[str]) -> subprocess.CompletedProcess[str]:
         with self._dba.start(arguments, subprocess.PIPE, subprocess.PIPE) as process:

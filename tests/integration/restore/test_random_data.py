@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from stress.copies import Copies, Failure
+from stress.copies import Copies
 
 SEED = 1
 NEWER = [("mysql-8.0", "mysql-8.4"), ("mariadb-10.11", "mariadb-11.8")]
@@ -24,9 +24,3 @@ def test_random_data_is_restored_exactly_into_a_newer_release(pool, release, new
 @pytest.mark.long
 def test_random_data_without_typed_json_is_restored_exactly_on_mysql_5_7(pool):
     print(Copies(pool, "mysql-5.7", without=["typed-json"]).check(SEED))
-
-
-@pytest.mark.long
-@pytest.mark.xfail(raises=Failure, reason="a dump of MySQL 5.7 loses the types of some JSON values")
-def test_random_data_is_restored_exactly_on_mysql_5_7(pool):
-    print(Copies(pool, "mysql-5.7").check(SEED))

@@ -80,10 +80,17 @@ class _Comparison:
         survey = Survey(self._servers, lambda name: name in scope and name not in skipped)
         definitions = survey.run(with_other_objects=scope.is_everything)
         verdict.tables, verdict.rows, verdict.objects = definitions.tables, survey.equal_rows, definitions.objects
-        if note := describe_not_compared(definitions):
-            verdict.notes.append(note)
         self._unsettled = survey.suspect_rows
-        suspects = [difference.name for difference in self._without_separate_accounts(definitions.differences)]
+        separate = self._separate_accounts([*definitions.differences, *definitions.not_compared])
+        suspects = [difference.name for difference in definitions.differences if difference not in separate]
+        if scope.is_everything:  # a changed view or GRANT would look the same, so these must not pass as equal
+            verdict.uncompared += [
+                Uncompared(one.name, f"the two versions may spell it differently ({', '.join(one.parts)})")
+                for one in definitions.not_compared
+                if one not in separate
+            ]
+        elif note := describe_not_compared(definitions):
+            verdict.notes.append(note)
         try:
             for finding in settle_definitions(self._servers, [*suspects, *survey.unreadable]):
                 self._add(finding)
@@ -129,13 +136,15 @@ class _Comparison:
         self._note("Not compared, because opening an unused MEMORY table can write to the binlog", names)
         return names
 
-    def _without_separate_accounts(self, differences: Sequence[Difference]) -> Sequence[Difference]:
+    def _separate_accounts(self, differences: Sequence[Difference]) -> set[Difference]:
+        """Return the differences that are expected, because each server gets such accounts separately."""
         if not any(difference.name.kind is Kind.ACCOUNT for difference in differences):
-            return differences
+            return set()
         separate = SeparateAccounts(side.server.session for side in self._servers.sides)
-        names = {difference.name for difference in differences if separate.explains(difference)}
+        explained = {difference for difference in differences if separate.explains(difference)}
+        names = {difference.name for difference in explained}
         self._note("These accounts differ, but are of the kind that each server gets separately", names)
-        return [difference for difference in differences if difference.name not in names]
+        return explained
 
     def _note(self, text: str, names: Collection[ObjectName]) -> None:
         if names:
