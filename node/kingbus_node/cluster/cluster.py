@@ -106,7 +106,7 @@ class Cluster:
         self._transport = Transport(
             listening,
             self.address,
-            self._greeting,
+            partial(self._greeting, raft),  # a peer may connect before there is a loop
             lambda link: inbox.post(lambda: self._loop.peers.add(link)),
             tls=tls,
             timeout=max(5.0, 3 * options.election_timeout),
@@ -354,8 +354,8 @@ class Cluster:
         status = self._terms.status
         return address == status.leader or status.configuration.get(address) is not None
 
-    def _greeting(self, purpose: Purpose, link: int, receiver: str) -> Hello:
-        greeting = self._loop.call(lambda raft: raft.greeting(receiver))
+    def _greeting(self, raft: Raft, purpose: Purpose, link: int, receiver: str) -> Hello:
+        greeting = self._inbox.call(lambda: raft.greeting(receiver))
         return Hello(
             purpose=purpose,
             link=link,
