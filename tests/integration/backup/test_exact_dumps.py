@@ -264,6 +264,26 @@ def test_views_and_programs_load(pair: Pair) -> None:
     pair.copy.sql("DROP USER owner")
 
 
+def test_programs_of_a_latin1_client_keep_their_names_and_comments(pair: Pair) -> None:
+    with pair.source.connect(database="shop") as connection, connection.cursor() as cursor:
+        for statement in (
+            "SET NAMES latin1",
+            "CREATE TABLE `té` (a INT)",
+            "CREATE PROCEDURE `pé`(`aé` INT) COMMENT 'l''été' SELECT HEX('bé')",
+            "CREATE FUNCTION `fé`() RETURNS ENUM('é') CHARSET latin1 DETERMINISTIC COMMENT 'cé' RETURN 'é'",
+            "CREATE EVENT `eé` ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' COMMENT 'cé' DO DO 'bé'",
+            "CREATE TRIGGER `gé` BEFORE INSERT ON `té` FOR EACH ROW SET @a = 'bé'",
+        ):
+            cursor.execute(statement.encode("latin1"))
+    pair.copy_over()
+    pair.assert_same("CALL `pé`(1)")
+    pair.assert_same("INSERT INTO `té` VALUES (1)", "SELECT HEX(@a)")
+    pair.assert_same("SELECT DTD_IDENTIFIER FROM information_schema.ROUTINES WHERE ROUTINE_NAME = 'fé'")
+    routines = "SELECT ROUTINE_COMMENT FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = 'shop' ORDER BY 1"
+    assert pair.copy.sql(routines) == [("cé",), ("l'été",)]
+    assert pair.copy.sql("SELECT EVENT_NAME, EVENT_COMMENT FROM information_schema.EVENTS") == [("eé", "cé")]
+
+
 def test_special_tables_load(pair: Pair) -> None:
     pair.run(
         "CREATE TABLE `odd ``\n é` (`a\n)` INT, KEY (`a\n)`)) ENGINE=MyISAM",

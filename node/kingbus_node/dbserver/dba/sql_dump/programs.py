@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -11,18 +12,24 @@ from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSessio
 from kingbus_node.dbserver.dialect import quote, quote_name
 
 _SETTINGS: Final = ("sql_mode", "time_zone", "character_set_client", "collation_connection")
-_LIBRARIES: Final = "SELECT LIBRARY_SCHEMA, 'LIBRARY', LIBRARY_NAME FROM information_schema.LIBRARIES"
+_LIBRARIES: Final = "SELECT LIBRARY_SCHEMA, 'LIBRARY', LIBRARY_NAME, '' FROM information_schema.LIBRARIES"
 _LISTS: Final = (
-    "SELECT ROUTINE_SCHEMA, ROUTINE_TYPE, ROUTINE_NAME FROM information_schema.ROUTINES ORDER BY 1, 2, 3",
-    "SELECT TRIGGER_SCHEMA, 'TRIGGER', TRIGGER_NAME FROM information_schema.TRIGGERS ORDER BY 1, ACTION_ORDER, 3",
-    "SELECT EVENT_SCHEMA, 'EVENT', EVENT_NAME FROM information_schema.EVENTS ORDER BY 1, 3",
+    "SELECT ROUTINE_SCHEMA, ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_COMMENT FROM information_schema.ROUTINES "
+    "ORDER BY 1, 2, 3",
+    "SELECT TRIGGER_SCHEMA, 'TRIGGER', TRIGGER_NAME, '' FROM information_schema.TRIGGERS ORDER BY 1, ACTION_ORDER, 3",
+    "SELECT EVENT_SCHEMA, 'EVENT', EVENT_NAME, EVENT_COMMENT FROM information_schema.EVENTS ORDER BY 1, 3",
 )
+_NAME: Final = r"""(?:`(?:[^`]|``)*`|"(?:[^"]|"")*"|[^\s(`"@]+)"""
+_HEAD: Final = re.compile(rf"\ACREATE (?:DEFINER={_NAME}(?:@{_NAME})? )?\w+ {_NAME}(?: \w+ \w+ ON {_NAME})?")
+_RETURNS: Final = re.compile(r"\) RETURNS [^\n]*")
+_COMMENT: Final = re.compile(r" COMMENT '(?:[^'\\]|''|\\.)*'(?=\n| DO )")
 
 
 class Program(NamedTuple):
     database: str
     kind: str  # as SHOW CREATE names it
     name: str
+    comment: str
 
     @property
     def full_name(self) -> str:
@@ -58,9 +65,31 @@ def write_program(session: DumpSession, program: Program, database_collation: st
     if is_package:
         yield "SET sql_mode = 'ORACLE';\n"
     yield f"DROP {program.kind} IF EXISTS {quote_name(program.name)};\n"
-    yield as_created(text, shown)
+    yield as_created(_in_client_charset(session, program, text, shown.get("character_set_client") or ""), shown)
     if collation != database_collation:
         yield f"{alter}{database_collation};\n"
+
+
+def _in_client_charset(session: DumpSession, program: Program, statement: str, charset: str) -> str:
+    """Return a program's statement wholly in the character set of the client that created it.
+
+    SHOW CREATE has the parameters and the body as that client sent them, but may print the rest in UTF-8.
+    """
+    if charset in ("", "binary") or charset.startswith("utf8"):
+        return statement
+
+    def convert(part: re.Match[str]) -> str:
+        try:
+            printed = part[0].encode()
+        except UnicodeEncodeError:  # it is not UTF-8, so this server has kept the client's bytes
+            return part[0]
+        converted = session.value(f"SELECT HEX(CONVERT(_utf8mb4 X'{printed.hex()}' USING {quote_name(charset)}))")
+        return bytes.fromhex(converted).decode(errors="surrogateescape")
+
+    statement = _HEAD.sub(convert, statement)
+    if program.kind == "FUNCTION":
+        statement = _RETURNS.sub(convert, statement, count=1)
+    return _COMMENT.sub(convert, statement, count=1) if program.comment else statement
 
 
 def as_created(statement: str, shown: Mapping[str, str | None]) -> str:
