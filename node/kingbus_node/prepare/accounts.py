@@ -17,7 +17,7 @@ from typing import Final
 from pymysql.constants import ER
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.privileges import privilege_refusal
+from kingbus_node.dbserver.dba.privileges import Job, privilege_refusal
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
@@ -162,4 +162,4 @@ def _check_may_grant(session: DbaSession, privileges: Iterable[str]) -> None:
     if not session.grants.may_grant:
         missing.append("GRANT OPTION")
     if missing:
-        raise privilege_refusal(session.grants, session.login.user, session.address, missing, to_pass_on=True)
+        raise privilege_refusal(session.grants, session.login.user, session.address, Job.PREPARE, missing)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from pathlib import Path
 
@@ -38,8 +39,8 @@ def new_account(server: Server, user: str, directory: Path) -> str:
 
 def paste(server: Server, refusal: object) -> str:
     """Run the statements at the end of a refusal, and return its GRANT."""
-    statements = str(refusal).strip().partition("run there: ")[2].removesuffix(";").split("; ")
-    server.sql(*statements)
+    statements = re.split("run (?:there|on the source): ", str(refusal).strip())[1].removesuffix(";").split("; ")
+    server.sql("SET sql_log_bin = 0", *statements)  # these tests create their accounts on one server only
     return statements[-1]
 
 

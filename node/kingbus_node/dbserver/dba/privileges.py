@@ -65,32 +65,24 @@ def check_privileges(grants: Grants, dialect: Dialect, job: Job, user: str, addr
     """Raise OperationError unless the account has what the job needs."""
     if missing := missing_privileges(grants, dialect, job):
         advised = [need.privilege for need in _advised(dialect, job) if not need.is_met(grants)]
-        raise privilege_refusal(grants, user, address, missing, advised, to_pass_on=Job.PREPARE in job)
+        raise privilege_refusal(grants, user, address, job, missing, advised)
 
 
 def privilege_refusal(
-    grants: Grants,
-    user: str,
-    address: Address,
-    missing: Sequence[str],
-    advised: Sequence[str] = (),
-    *,
-    to_pass_on: bool = False,
+    grants: Grants, user: str, address: Address, job: Job, missing: Sequence[str], advised: Sequence[str] = ()
 ) -> OperationError:
-    """Return the refusal of an account, with the statement that gives it the `missing` and the `advised` privileges.
-    `to_pass_on`: it must be able to grant them.
-    """
+    """Return the refusal of an account, with the statement that gives it the `missing` and the `advised` privileges."""
     grant = grants.statement(dict.fromkeys([*missing, *advised]))
-    if to_pass_on:
+    if Job.PREPARE in job:
         grant += " WITH GRANT OPTION"
     revoked = sorted({one.scope for one in grants.revoked if not one.privileges.isdisjoint(missing)})
     because = f" (see its partial revoke on {', '.join(revoked)})" if revoked else ""
-    # Outside the binlog, because on a replica the GRANT would be an errant transaction.
-    return OperationError(
-        f"{user} lacks {', '.join(missing)} on {address}{because}. Use another account, or as an administrator run "
-        f"there: SET sql_log_bin = 0; {grant};",
-        Reason.PRIVILEGES,
-    )
+    if job.changes_server:  # it may be, or become, a replica, on which a logged GRANT would be an errant transaction
+        remedy = f"run there: SET sql_log_bin = 0; {grant};"
+    else:  # it is the source or a replica, whose accounts must stay equal
+        remedy = f"run on the source: {grant};"
+    problem = f"{user} lacks {', '.join(missing)} on {address}{because}"
+    return OperationError(f"{problem}. Use another account, or as an administrator {remedy}", Reason.PRIVILEGES)
 
 
 def _required(dialect: Dialect, job: Job) -> Iterator[_Need]:
