@@ -22,7 +22,7 @@ _KEPT: Final = "mysql.kingbus_kept_accounts"
 """Outlives the command, so that later comparisons allow for these accounts."""
 FORGET_KEPT: Final = f"DROP TABLE IF EXISTS {_KEPT}"
 
-_LOCAL_HOSTS: Final = "'localhost', '127.0.0.1', '::1'"
+LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 _PRIVILEGE_TABLES: Final = ("global_grants", "db", "tables_priv", "columns_priv", "procs_priv")
 _PASSWORD_PLUGINS: Final = (
     "",
@@ -57,7 +57,8 @@ def read_own_accounts(server: Queries, administrators: Collection[str], *, has_c
         return []
     tables = [main, *(name for name in _PRIVILEGE_TABLES if has_table(server, f"mysql.{name}"))]
     kept_before, found = kept_accounts(server), []
-    for row in server.table(f"SELECT * FROM mysql.{main} WHERE Host IN ({_LOCAL_HOSTS}) AND User <> ''"):
+    hosts = ", ".join(map(quote, LOCAL_HOSTS))
+    for row in server.table(f"SELECT * FROM mysql.{main} WHERE Host IN ({hosts}) AND User <> ''"):
         user, host = str(row["User"]), str(row["Host"])
         if user in administrators or not _authenticates(row):
             continue

@@ -14,9 +14,11 @@ from kingbus_node.dbserver.fingerprints import (
     Fingerprints,
     Kind,
     ObjectName,
+    Scope,
     Snapshot,
     compare_with_stored,
     describe_not_compared,
+    everything,
 )
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.provision.marking import set_mark
@@ -27,13 +29,20 @@ _PRIVILEGE_TO_SEE: Final = {Kind.VIEW: "SHOW VIEW", Kind.TRIGGER: "TRIGGER"}
 """The privileges without which a comparison would miss objects, and that a fill does not require."""
 
 
-def compare_load(session: DbaSession, report: FillReport, expected: Fingerprints, *, accept_differences: bool) -> None:
+def compare_load(
+    session: DbaSession,
+    report: FillReport,
+    expected: Fingerprints,
+    *,
+    accept_differences: bool,
+    scope: Scope = everything,
+) -> None:
     """Compare a server that has just loaded a dump with that dump's fingerprints, and put the result into `report`.
     Raises OperationError, such as CopyDiffersError, and ServerError.
     """
     hidden = {kind: privilege for kind, privilege in _PRIVILEGE_TO_SEE.items() if not session.grants.has(privilege)}
     try:
-        result = _compare(session, expected, hidden.keys(), report.kept_accounts)
+        result = _compare(session, expected, scope, hidden.keys(), report.kept_accounts)
     except (QueryError, Refused) as error:
         if not accept_differences:
             raise OperationError(
@@ -51,11 +60,13 @@ def compare_load(session: DbaSession, report: FillReport, expected: Fingerprints
     conclude(session, report, result.differences, accept_differences=accept_differences)
 
 
-def _compare(session: DbaSession, expected: Fingerprints, hidden: Iterable[Kind], kept: Iterable[str]) -> Comparison:
+def _compare(
+    session: DbaSession, expected: Fingerprints, scope: Scope, hidden: Iterable[Kind], kept: Iterable[str]
+) -> Comparison:
     kinds, accounts = set(hidden), set(kept)
 
     def is_compared(name: ObjectName) -> bool:
-        return name.kind not in kinds and not (name.kind is Kind.ACCOUNT and str(name) in accounts)
+        return scope(name) and name.kind not in kinds and not (name.kind is Kind.ACCOUNT and str(name) in accounts)
 
     def tick(done: int, total: int) -> None:
         session.observer.progress("Comparing", done, total, "tables")

@@ -17,8 +17,9 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.grant_tables import activate_accounts
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.fingerprints import Kind, ObjectName, everything
 from kingbus_node.provision.journal import Command
-from kingbus_node.provision.own_accounts import put_back_accounts
+from kingbus_node.provision.own_accounts import LOCAL_HOSTS, put_back_accounts
 from kingbus_node.provision.own_parts import OwnParts
 from kingbus_node.provision.proof import compare_load
 from kingbus_node.provision.report import CopyDiffersError, FillReport, Proof
@@ -97,7 +98,8 @@ class BackupVerifier:
             raise OperationError(f"cannot read the fingerprints of backup {last.id}: {error}", Reason.BACKUP) from error
         if expected is not None:
             session.observer.step(f"Compare {session.address} with {last.id}")
-            compare_load(session, self._report, expected, accept_differences=False)
+            scope = everything if last.server == self._chain.first.server else _is_shared
+            compare_load(session, self._report, expected, accept_differences=False, scope=scope)
 
     def _keep_login(self) -> list[str]:
         """Undo what the replay has done to the server's own accounts, such as the one that the next run logs in with.
@@ -126,3 +128,8 @@ class BackupVerifier:
             archive=chain.restore.catalog.parts[-1].name,
             problem=problem,
         )
+
+
+def _is_shared(name: ObjectName) -> bool:
+    """Return whether two servers of a cluster must agree on an object. Each machine has local accounts of its own."""
+    return not (name.kind is Kind.ACCOUNT and name.host in LOCAL_HOSTS)

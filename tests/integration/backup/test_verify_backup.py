@@ -64,9 +64,9 @@ class Site(Shop):
         wait_until(has_all, 90, "the node to have all")
         wait_archived(self.node)
 
-    def back_up(self) -> str:
+    def back_up(self, server: str = "") -> str:
         self.archive()
-        result = backup(self, "create", "--from", address(self.source), "-o", "json")
+        result = backup(self, "create", "--from", server or address(self.source), "-o", "json")
         assert result.exit_code == 0, (result.exception, result.output)
         return json.loads(result.stdout)["id"]
 
@@ -111,6 +111,18 @@ def site(request, sites, module_pool) -> Site:
 
 def chain(found: dict) -> tuple[str, str, str]:
     return found["backup"], found["compared_with"], found["outcome"]
+
+
+@ON_MARIADB
+def test_local_accounts_may_differ_between_backups_of_two_servers(site: Site, pool) -> None:
+    first = site.back_up()
+    other_server = f"127.0.0.1:{pool.proxy(site.source.port).port}"
+    site.source.sql("SET sql_log_bin = 0", "CREATE USER probe@localhost IDENTIFIED BY 'this machine'")
+    try:
+        second = site.back_up(other_server)
+    finally:
+        site.source.sql("SET sql_log_bin = 0", "DROP USER probe@localhost")
+    assert chain(site.verify()) == (first, second, "verified")
 
 
 @ON_EACH

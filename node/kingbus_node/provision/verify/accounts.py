@@ -11,9 +11,8 @@ from typing import Final
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.fingerprints import Difference, Kind
 from kingbus_node.dbserver.fingerprints.model import Part
-from kingbus_node.provision.own_accounts import kept_accounts
+from kingbus_node.provision.own_accounts import LOCAL_HOSTS, kept_accounts
 
-_LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 _PROBES: Final = ("healthcheck", "healthchecker")  # of MariaDB's and MySQL's container images
 
 
@@ -36,6 +35,6 @@ class SeparateAccounts:
         name = difference.name
         if name.kind is not Kind.ACCOUNT:
             return False
-        if name.host in _LOCAL_HOSTS and (name.name in _PROBES or difference.parts == (Part.LOGIN,)):
+        if name.host in LOCAL_HOSTS and (name.name in _PROBES or difference.parts == (Part.LOGIN,)):
             return True  # packages and images give each machine its own password
         return (name.name, name.host) in self._names

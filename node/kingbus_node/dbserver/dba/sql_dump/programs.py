@@ -14,8 +14,7 @@ from kingbus_node.dbserver.dialect import quote, quote_name
 _SETTINGS: Final = ("sql_mode", "time_zone", "character_set_client", "collation_connection")
 _LIBRARIES: Final = "SELECT LIBRARY_SCHEMA, 'LIBRARY', LIBRARY_NAME, '' FROM information_schema.LIBRARIES"
 _LISTS: Final = (
-    "SELECT ROUTINE_SCHEMA, ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_COMMENT FROM information_schema.ROUTINES "
-    "ORDER BY 1, 2, 3",
+    "SELECT ROUTINE_SCHEMA, ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_COMMENT FROM information_schema.ROUTINES ORDER BY 2, 3",
     "SELECT TRIGGER_SCHEMA, 'TRIGGER', TRIGGER_NAME, '' FROM information_schema.TRIGGERS ORDER BY 1, ACTION_ORDER, 3",
     "SELECT EVENT_SCHEMA, 'EVENT', EVENT_NAME, EVENT_COMMENT FROM information_schema.EVENTS ORDER BY 1, 3",
 )

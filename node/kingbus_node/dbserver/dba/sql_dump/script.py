@@ -68,7 +68,8 @@ class DumpScript:
         self._views = spread_staleness(self._views)
         self.warnings += (
             f"The view {view.database}.{view.name} names a table, column or function that is gone, so no server can "
-            "create it. The dump has its definition as a comment, and a stand-in that fails alike. Repair or drop it."
+            "create it. The dump has its definition as a comment, and a stand-in that fails alike. Drop it, or "
+            "repair it with CREATE OR REPLACE VIEW: a stand-in stays broken even if what it names comes back."
             for view in self._views
             if view.is_stale
         )
