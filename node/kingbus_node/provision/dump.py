@@ -50,7 +50,7 @@ class Dump:
         self.fingerprints: Fingerprints | None = None
         """Those of the snapshot, once `chunks` has ended."""
         self.warnings: list[str] = []
-        """What the user should know about the dump, once `chunks` has ended."""
+        """The warnings for the user, once `chunks` has ended."""
         self._login = login
         self._address = address
         with contextlib.closing(login.connect(address)) as connection:

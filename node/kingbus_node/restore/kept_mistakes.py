@@ -2,7 +2,7 @@
 
 A row event has the values that the row had on the source, often of all its columns. So a later UPDATE of a row that the
 skipped transaction had changed writes the skipped values too. Other dependencies need no search: the replay stops at a
-change to a row that is missing, and at an insert of a key that exists, and it runs logged statements anew.
+change to a row that is missing, and at an insert of a key that exists, and it runs logged statements again.
 """
 
 from __future__ import annotations

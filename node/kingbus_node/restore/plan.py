@@ -56,7 +56,7 @@ class RestoreRequest:
     skip: Sequence[str] = ()
     managed: Collection[Address] = ()
     accept_differences: bool = False
-    spare: bool = False  # the server only tests backups: it keeps its journal, and each run loads it anew
+    spare: bool = False  # the server only tests backups: it keeps its journal, and each run loads it again
 
 
 @dataclass(frozen=True, slots=True)

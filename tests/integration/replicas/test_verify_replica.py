@@ -135,7 +135,7 @@ class Shop:
                     while not is_over.wait(0.02):
                         for statement in statements:
                             cursor.execute(statement.format(row=rows.randint(2, 500)))
-                        wait_caught_up(self.source, self.replica)  # on a busy machine, it would fall behind for good
+                        wait_caught_up(self.source, self.replica)  # on a busy machine, it would never catch up
                 except pymysql.Error as error:
                     errors.append(error)
 
