@@ -238,7 +238,7 @@ def test_dump_file_is_loaded_only_if_it_is_whole(accident: Accident, tmp_path) -
 
 @pytest.mark.long(but="mysql-8.4")
 def test_corrupt_backup_gives_way_to_an_older_one(accident: Accident) -> None:
-    server, (part,) = accident.empty_server(), accident.directory.glob(f"bucket/backup-parts/{accident.second}.*0")
+    server, (part,) = accident.empty_server(), accident.directory.glob(f"bucket/backup-parts/{accident.second}.0*")
     whole = part.read_bytes()
     part.write_bytes(whole[:-50] + bytes(50))
     try:
