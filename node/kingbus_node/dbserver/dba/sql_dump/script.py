@@ -27,6 +27,10 @@ _OWN_STATE: Final = (
     *("ndb_apply_status", "ndb_schema", "wsrep_"),
 )
 """How the names of the system tables begin that describe one server and not its data. A copy keeps its own."""
+_EVENTS: Final = "event"
+"""The system table that CREATE EVENT fills. Its times are in UTC, so copied rows would move the events of the time zone
+SYSTEM to another hour on a machine in another zone.
+"""
 _ACCEPT_ALL: Final = (
     "SET autocommit = 1, foreign_key_checks = 0, unique_checks = 0, sql_notes = 0, innodb_strict_mode = 0;\n"
 )
@@ -63,7 +67,7 @@ class DumpScript:
             for name, kind in listed:
                 if kind == "SEQUENCE":
                     self._sequences.append((database, name))
-                elif kind != "VIEW" and not (database == _SYSTEM and name.startswith(_OWN_STATE)):
+                elif kind != "VIEW" and not (database == _SYSTEM and (name.startswith(_OWN_STATE) or name == _EVENTS)):
                     self._tables[database].append(name)
         self._views = spread_staleness(self._views)
         self.warnings += (
@@ -79,6 +83,7 @@ class DumpScript:
     def pieces(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[bytes]:
         """Yield the dump of a snapshot with these `gtids`. With a `position`, it names that and sets no GTIDs."""
         yield from _encoded(self._head(gtids, position))
+        yield from _encoded(self._missing_system_tables())
         for database, name in self._sequences:  # first, because a table's default may use any of them
             yield to_bytes(f"USE {quote_name(database)};\n")
             yield from self._table(database, name)
@@ -105,6 +110,17 @@ class DumpScript:
         yield LOAD_SETTINGS + _ACCEPT_ALL + (_MARIADB_ACCEPT_ALL if dialect.is_mariadb else _MYSQL_ACCEPT_ALL)
         for database in self._databases:
             yield f"{session.texts(f'SHOW CREATE DATABASE IF NOT EXISTS {quote_name(database)}')[0][1]};\n"
+
+    def _missing_system_tables(self) -> Iterator[str]:
+        """Create the system table that an interrupted load has left dropped. Creating a routine may need it."""
+        session = self._session
+        shown = {name for name, _ in session.texts(f"SHOW FULL TABLES FROM {_SYSTEM}")}
+        yield f"USE {_SYSTEM};\n"
+        # The dumps of the servers' own tools also drop these two.
+        for name in [*self._tables[_SYSTEM], *sorted(shown & {_EVENTS, "gtid_slave_pos"})]:
+            statement = session.texts(f"SHOW CREATE TABLE {_SYSTEM}.{quote_name(name)}")[0][1]
+            yield f"{statement.replace('CREATE TABLE', 'CREATE TABLE IF NOT EXISTS', 1)};\n"
+        session.release_tables()
 
     def _tables_of(self, database: str) -> Iterator[bytes]:
         name = quote_name(database)
