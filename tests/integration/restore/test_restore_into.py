@@ -327,7 +327,7 @@ def is_blocked(server: Server) -> bool:
 def test_restart_that_may_lose_temporary_tables_starts_over(accident: Accident) -> None:
     server = accident.empty_server()
 
-    def crash(what: str, _done: int, _total: int) -> None:
+    def crash(what: str, *_: object) -> None:
         if what == "Replaying":
             server.kill()
 

@@ -88,11 +88,12 @@ def tokyo(request: pytest.FixtureRequest, module_pool: Pool):
 def test_restore_keeps_the_sources_times_and_names_what_it_cannot_make_equal(tokyo: Tokyo) -> None:
     server = tokyo.empty_server()
     done = tokyo.cli(server, "--skip-gtid", tokyo.mistake, check=False)
+    assert "is complete" in done.stderr, done.stdout + done.stderr
     assert server.sql(TIMES) == tokyo.source.sql(TIMES)
     assert "binlog_ignore_db=stats" in done.stdout
     assert "AUTO_INCREMENT column to app.link." in done.stdout
 
-    assert (done.returncode, "is complete" in done.stderr) == (1, True), done.stderr
+    assert done.returncode == 1
     assert server.sql("SELECT price FROM app.item") == [(100,), (0,)]
     named = [f"  app.item where id = 2, by {tokyo.sale}"]
     assert [line for line in done.stdout.splitlines() if "app.item" in line] == named
