@@ -47,7 +47,7 @@ class Peer:
         for one in (control, bulk):
             one.setblocking(False)
         hello = Hello(Purpose.CONTROL, number, incarnation=7, sender=PEER, receiver="alone", name="z")
-        ours = cluster._greeting(Purpose.CONTROL, number, PEER)
+        ours = cluster._greeting(cluster._loop._raft, Purpose.CONTROL, number, PEER)
         self.connected = NewLink(hello, ours, number, control, bulk)
 
     def close(self) -> None:

@@ -123,6 +123,7 @@ def test_only_the_leader_has_a_leader_term(tmp_path: Path) -> None:
         nodes = lab.start_cluster(3)
         leader = lab.leader()
         follower = next(node for node in nodes if node is not leader)
+        wait_until(lambda: follower.cluster.leader, 30, "the follower to hear of the leader")
         with pytest.raises(NotLeaderError) as refused:
             follower.cluster.leader_term()
         assert refused.value.leader == leader.name
