@@ -15,6 +15,7 @@ from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.cluster.metadata import MetadataWriter
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     DeadlineError,
