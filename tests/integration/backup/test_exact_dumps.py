@@ -289,6 +289,7 @@ def test_special_tables_load(pair: Pair) -> None:
         "CREATE TABLE `odd ``\n é` (`a\n)` INT, KEY (`a\n)`)) ENGINE=MyISAM",
         "INSERT INTO `odd ``\n é` VALUES (1)",
         "CREATE TABLE merged (a INT) ENGINE=MERGE UNION=(`odd ``\n é`)",
+        "CREATE TABLE tree (id INT PRIMARY KEY, up INT, CONSTRAINT `a``b` FOREIGN KEY (up) REFERENCES tree (id))",
         "CREATE TABLE parts (id INT) STATS_AUTO_RECALC=0 PARTITION BY HASH (id) PARTITIONS 2",
         "INSERT INTO parts VALUES (1), (2)",
         "SET explicit_defaults_for_timestamp = 1",

@@ -20,6 +20,7 @@ _MEMBERS: Final = re.compile(rf"  {NAME} \w+\(((?:x?{STRING},?)+)\)", re.DOTALL)
 _MEMBER: Final = re.compile(f"x?{STRING}", re.DOTALL)
 _LOSSY: Final = re.compile("[?\udc80-\udcff]|^x'")  # MySQL 8 prints some bytes of a member with one digit
 _FOUR_BYTES: Final = re.compile("[\U00010000-\U0010ffff]")
+_FOREIGN_KEY_NAME: Final = re.compile(r"(?<=^  CONSTRAINT )`(.*?)`(?= FOREIGN KEY \()", re.DOTALL)
 _SHORT_STRINGS: Final = ("char", "varchar", "binary", "varbinary", "enum", "set")
 _LOCK_WAIT: Final = 5  # seconds. DDL that waits for the dump's own lock would keep a second session out for ever
 
@@ -31,7 +32,7 @@ class ExactDefinitions:
         self._session, self._connect, self._warn = session, connect, warn
 
     def lines(self, table: Table) -> list[str]:
-        lines = list(table.lines)
+        lines = [_FOREIGN_KEY_NAME.sub(_quoted_properly, line) for line in table.lines]
         for column in table.columns:
             line = self._with_default(table, column, lines[column.line])
             lines[column.line] = self._with_members(table, column, line) if column.kind in ("enum", "set") else line
@@ -146,3 +147,8 @@ def _exact_member(printed: str, data: bytes | None) -> str:
 
 def _number_and_bytes(value: str) -> str:
     return f"CAST({value} AS UNSIGNED), HEX(CAST({value} AS BINARY))"
+
+
+def _quoted_properly(name: re.Match[str]) -> str:
+    """Return a foreign key's name as SQL. MariaDB 10.11 does not escape the backticks in it."""
+    return name[0] if re.fullmatch(NAME, name[0]) else quote_name(name[1])
