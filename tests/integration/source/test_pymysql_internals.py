@@ -27,7 +27,6 @@ USED_ATTRIBUTES = (
     "_auth_plugin_name",
     "_current_timeout",
     "_read_timeout",
-    "_result",
     "_rfile",
     "_sock",
     "_ssl_required",
