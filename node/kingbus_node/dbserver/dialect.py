@@ -16,6 +16,9 @@ from kingbus_node.binlog.constants import Flavor
 Options = Mapping[str, str | float]
 """Options of CHANGE REPLICATION SOURCE or CHANGE MASTER, by their names without SOURCE_ or MASTER_."""
 
+LONGEST_TIMEOUT: Final = 31_536_000
+"""Seconds; the most that the servers allow for wait_timeout and its like."""
+
 _VERSION: Final = re.compile(r"\d+(?:\.\d+)*")
 _OLD_WORDS: Final = {"source": "master", "replica": "slave"}
 _NEW_WORDS: Final = {old: new for new, old in _OLD_WORDS.items()}

@@ -3,6 +3,13 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Final
+
+ER_VIEW_INVALID: Final = 1356
+UNUSABLE_VIEW: Final = (ER_VIEW_INVALID, 1052, 1054, 1064, 1267, 1270, 1271)
+"""The errors of SHOW CREATE VIEW for a view whose names, syntax or collations no longer fit."""
+NAMES_ARE_GONE: Final = (1049, 1052, 1054, 1146, 1305)
+"""The errors for a query with an unknown database, column, table or function, or an ambiguous column."""
 
 
 class Cause(StrEnum):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.dialect import Dialect, quote_name
+from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT, Dialect, quote_name
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.fingerprints import neutralize_session
 
@@ -24,7 +24,6 @@ TIME_LIMIT_ERRORS: Final = (1969, 3024)
 
 _USABLE: Final = 0.5  # seconds from the request for a lock until its user should give up
 _LONGEST: Final = 0.6  # and until its session is killed
-_IDLE_TIMEOUT: Final = 31_536_000
 _SETUP: Final = (
     # InnoDB locks the table only inside a transaction. Its lock is the one that a prepared XA transaction keeps.
     "SET SESSION autocommit = 0, innodb_table_locks = 1, lock_wait_timeout = 1, innodb_lock_wait_timeout = 1",
@@ -118,7 +117,7 @@ class WriteHolder:
 
     def _release(self, session: ServerConnection) -> None:
         try:
-            session.run(["ROLLBACK", "UNLOCK TABLES", f"SET SESSION wait_timeout = {_IDLE_TIMEOUT}"])
+            session.run(["ROLLBACK", "UNLOCK TABLES", f"SET SESSION wait_timeout = {LONGEST_TIMEOUT}"])
         except ServerError:  # it was killed
             session.close()
             self._session = None

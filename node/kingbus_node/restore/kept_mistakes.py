@@ -195,7 +195,7 @@ class _Search:
             columns, earlier, first, shown = found
             changed, now = json.loads(columns), {**before, **after}
             if earlier is not None and _digest(after, changed) == earlier:
-                continue  # somebody has put the earlier values back
+                continue  # a later transaction has restored the earlier values
             if first is not None or not after.keys().isdisjoint(changed):
                 first, shown = first or gtid, _describe_key(mapped, table, now)
             self._put(table, _digest(now, table.key), columns, earlier, first, shown)

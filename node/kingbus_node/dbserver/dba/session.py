@@ -72,9 +72,7 @@ class DbaSession(Executor):
             self.connection.enable_multi_statements()
             setup = (
                 "SET SESSION autocommit = 1, sql_mode = '', sql_safe_updates = 0, time_zone = 'SYSTEM'",
-                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1",
                 f"SET SESSION lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = {_IDLE_TIMEOUT}",
-                f"SET SESSION {self.dialect.time_limit_variable} = 0",
                 "SET SESSION TRANSACTION READ WRITE",
             )
             self.connection.run(setup)

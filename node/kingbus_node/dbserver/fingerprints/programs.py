@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.dialect import quote, quote_name
-from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError, Refused
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Kind, ObjectName, Part, Scope, digests
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot, read_pages
 from kingbus_node.dbserver.fingerprints.sql_text import (
@@ -35,9 +35,6 @@ _Found = Iterator[tuple[ObjectName, _Parts]]
 _SETTINGS: Final = "DEFINER, SQL_MODE, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
 _RETURNS: Final = re.compile(r"(?<=\)) RETURNS? [^\n]*\n")  # the server prints this line, and not always alike
 _GONE: Final = (1146, 1305, 1360, 1539)  # the errors for a view, routine, trigger and event that does not exist
-_STALE_VIEW: Final = 1356
-_UNUSABLE_VIEW: Final = (_STALE_VIEW, 1052, 1054, 1064, 1267, 1270, 1271)  # names, syntax or collations no longer fit
-_NAMES_ARE_GONE: Final = (1049, 1052, 1054, 1146, 1305)
 _BEYOND_UTF8MB3: Final = re.compile(r"[\U00010000-\U0010ffff]")
 _TEXT_COLUMNS: Final = {Kind.TRIGGER: "SQL Original Statement"}
 
@@ -127,16 +124,16 @@ def _parsed_view(server: Queries, name: ObjectName, query: str) -> _Parts:
     try:
         statement = _show_create(server, name)["Create View"] or ""
     except QueryError as error:
-        if error.code not in _UNUSABLE_VIEW:
+        if error.code not in UNUSABLE_VIEW:
             raise
         return {Part.PARSED: "stale"}
     # No server can create a view of a table, column or function that is gone, so a copy has a stand-in for it.
-    is_stale = any(code == str(_STALE_VIEW) for _, code, _ in server.query("SHOW WARNINGS"))
+    is_stale = any(code == str(ER_VIEW_INVALID) for _, code, _ in server.query("SHOW WARNINGS"))
     try:  # that warning is not reliable if the definer is missing or lacks privileges, so try with our own
         server.query(f"PREPARE kingbus_view FROM {quote(query)}")
         is_stale = False
     except (QueryError, Refused) as error:
-        is_stale = is_stale or error.code in _NAMES_ARE_GONE
+        is_stale = is_stale or error.code in NAMES_ARE_GONE
     words = printed_tokens(statement)
     return {
         Part.PARSED: "stale" if is_stale else words,

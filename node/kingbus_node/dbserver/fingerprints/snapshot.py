@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final, Self, TypeVar
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT, ServerConnection
-from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT, quote
 from kingbus_node.dbserver.errors import Refused, ServerError, Stopped
 from kingbus_node.dbserver.queries import Queries, Row
 
@@ -23,7 +23,6 @@ Tick = Callable[[int, int], None]
 """Takes the number of tables that are done, and of all tables. It may raise an exception to interrupt the work."""
 
 _T = TypeVar("_T")
-_YEAR: Final = 31_536_000  # seconds; the longest timeout that the servers allow
 _TICK_INTERVAL: Final = 0.1
 _STATEMENT_TIMEOUT: Final = 7 * 86_400.0  # a table without a key is read in one statement
 _CLOSE_WAIT: Final = 5.0
@@ -46,9 +45,9 @@ _NEUTRAL: Final[Mapping[str, str | int]] = {
     "max_session_mem_used": 2**63 - 1,
     "group_concat_max_len": 2**30,
     "lock_wait_timeout": 60,
-    "wait_timeout": _YEAR,
-    "net_read_timeout": _YEAR,
-    "net_write_timeout": _YEAR,
+    "wait_timeout": LONGEST_TIMEOUT,
+    "net_read_timeout": LONGEST_TIMEOUT,
+    "net_write_timeout": LONGEST_TIMEOUT,
     "idle_transaction_timeout": 0,
     "idle_readonly_transaction_timeout": 0,
 }

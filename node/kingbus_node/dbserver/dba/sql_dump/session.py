@@ -8,6 +8,7 @@ from typing import Final
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.raw_result import RawResult
+from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.queries import Queries, Row
 
@@ -17,7 +18,6 @@ LOAD_SETTINGS: Final = (
 )
 """The statements after which a dump's text means what it says. Each part that changes a setting ends with them."""
 
-_YEAR: Final = 31_536_000  # seconds; the longest timeout that the servers allow
 _TIMEOUT: Final = 86_400.0  # a scan may send nothing until it has read a whole table
 
 
@@ -42,7 +42,8 @@ class DumpSession(Queries):
             "SET SESSION sql_mode = '', character_set_results = binary, sql_quote_show_create = 1, autocommit = 1, "
             "sql_auto_is_null = 0, sql_buffer_result = 0, "
             f"group_concat_max_len = {1 << 30}, "
-            f"wait_timeout = {_YEAR}, net_write_timeout = {_YEAR}, lock_wait_timeout = {_YEAR}"
+            f"wait_timeout = {LONGEST_TIMEOUT}, net_write_timeout = {LONGEST_TIMEOUT}, "
+            f"lock_wait_timeout = {LONGEST_TIMEOUT}"
         )
         if dialect.is_mariadb:
             self.query(

@@ -11,25 +11,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from pymysql.constants import ER
-
 from kingbus_node.dbserver.dba.sql_dump.programs import as_created
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING
 from kingbus_node.dbserver.dialect import quote, quote_name
-from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError
 
 _REFERENCE: Final = re.compile(rf"{STRING}|({NAME})(?:\.({NAME}))?(\(?)", re.DOTALL)
 _AS_DEFINER: Final = re.compile(rf"((?:{NAME}|[^`])*? SQL SECURITY )DEFINER ")
-_UNUSABLE_VIEW: Final = (ER.VIEW_INVALID, 1052, 1054, 1064, 1267, 1270, 1271)
-"""The errors of SHOW CREATE VIEW for a view whose names, syntax or collations no longer fit."""
-_NAMES_ARE_GONE: Final = (
-    ER.BAD_DB_ERROR,
-    ER.NON_UNIQ_ERROR,
-    ER.BAD_FIELD_ERROR,
-    ER.NO_SUCH_TABLE,
-    ER.SP_DOES_NOT_EXIST,
-)
 _PARTS: Final = re.compile(rf"((?:{NAME}|[^`])*? VIEW (?:{NAME}\.?)+ AS )(.*?)((?: WITH \w+ CHECK OPTION)?)", re.DOTALL)
 _LOST_POSITION: Final = re.compile(r"(?: by |,)''(?![^ ,)])")
 _GONE: Final = "`kingbus_stale_view`"
@@ -80,9 +69,9 @@ def read_views(session: DumpSession, database: str, names: Sequence[str]) -> lis
 def _read_view(session: DumpSession, database: str, name: str, query: str) -> View:
     try:
         (shown,) = session.table(f"SHOW CREATE VIEW {quote_name(name)}")
-        is_stale = any(code == str(ER.VIEW_INVALID) for _, code, _ in session.query("SHOW WARNINGS"))
+        is_stale = any(code == str(ER_VIEW_INVALID) for _, code, _ in session.query("SHOW WARNINGS"))
     except QueryError as error:
-        if error.code not in _UNUSABLE_VIEW:
+        if error.code not in UNUSABLE_VIEW:
             raise
         return View(database, name, {}, query, is_stale=True)
     shown = _with_positions(shown, query)
@@ -94,7 +83,7 @@ def _read_view(session: DumpSession, database: str, name: str, query: str) -> Vi
             session.query("PREPARE kingbus_view FROM @kingbus_query")
             is_stale = False
         except QueryError as error:
-            is_stale = is_stale or error.code in _NAMES_ARE_GONE
+            is_stale = is_stale or error.code in NAMES_ARE_GONE
     session.release_tables()
     return View(database, name, shown, query, is_stale)
 
