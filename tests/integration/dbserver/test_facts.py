@@ -10,16 +10,36 @@ from support.failover.faults import prestop
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver import init_connect
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.dbserver.facts.access import Access, AccessMode, read_access
-from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.access import Access, AccessMode, read_access, read_init_connect
+from kingbus_node.dbserver.facts.binlog_files import (
+    read_binlog_engine,
+    read_gtid_position,
+    read_gtid_purged,
+    read_listed_events,
+)
+from kingbus_node.dbserver.facts.binlog_status import check_may_list_binlogs, read_binlog_status
 from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.ddl_counters import read_ddl_counters
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.facts.memory_tables import read_unopened_memory_tables
+from kingbus_node.dbserver.facts.own_sources import read_running_sources
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
-from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_registered_replicas, read_sessions
-from kingbus_node.dbserver.facts.variables import read_persisted, read_variable, read_variables
+from kingbus_node.dbserver.facts.sessions import (
+    read_application_users,
+    read_binlog_readers,
+    read_registered_replicas,
+    read_sessions,
+)
+from kingbus_node.dbserver.facts.variables import (
+    read_persisted,
+    read_set_since_start,
+    read_status,
+    read_variable,
+    read_variables,
+)
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -251,3 +271,61 @@ def test_semi_sync(source, connect):
         assert (timed_out.is_active, timed_out.unacknowledged, timed_out.waiting) == (False, 1, 0)
     finally:
         server.query(f"SET GLOBAL rpl_semi_sync_{word}_enabled = OFF")
+
+
+def test_binlog_events_positions_and_the_privilege_to_list_them(source, connect):
+    server, first = connect(source), source.binary_logs()[0]
+    assert [event.type for event in read_listed_events(server, first, 1)] == ["Format_desc"]
+    assert read_binlog_engine(server) == ""
+    if source.flavor is Flavor.MYSQL:
+        assert str(read_gtid_purged(server)) == source.value("SELECT @@GLOBAL.gtid_purged")
+    else:
+        assert read_gtid_purged(server) is None
+        end = read_binlog_status(server).end
+        assert str(read_gtid_position(server, *end)) == source.value("SELECT @@GLOBAL.gtid_binlog_pos")
+        assert read_gtid_position(server, "nonesuch", 4) is None
+    check_may_list_binlogs(server)
+    source.sql("SET sql_log_bin = 0", "CREATE USER blind@'%'")
+    with pytest.raises(Refused):
+        check_may_list_binlogs(connect(source, "blind"))
+
+
+def test_running_sources(source, replica, connect):
+    server = connect(replica)
+    wait_until(lambda: read_channels(server)[0].is_working, 60, "replication")
+    assert read_running_sources(server) == [read_identity(connect(source)).uuid]
+    assert read_running_sources(connect(source)) == []
+
+
+def test_application_users(source, connect):
+    source.sql("SET sql_log_bin = 0", "CREATE USER clerk@'%'")
+    server = connect(source)
+    assert "clerk" not in read_application_users(server)
+    connect(source, "clerk")
+    assert "clerk" in read_application_users(server)
+
+
+def test_status_ddl_counters_and_unopened_memory_tables(source, connect):
+    server = connect(source)
+    server.query("SET sql_log_bin = 0")
+    counters, created = read_ddl_counters(server), int(read_status(server, ["com_create_table"])["com_create_table"])
+    server.query("CREATE TABLE shop.cache (id INT) ENGINE = MEMORY")
+    server.query("ALTER TABLE shop.cache ADD note INT")
+    assert read_ddl_counters(server) != counters
+    assert read_status(server, ["com_create_table"]) == {"com_create_table": str(created + 1)}
+    server.query("FLUSH LOCAL TABLES")
+    assert read_unopened_memory_tables(server, "shop") == ["cache"]
+    server.query("SELECT * FROM shop.cache")
+    assert read_unopened_memory_tables(server, "shop") == []
+    server.query("DROP TABLE shop.cache")
+
+
+def test_init_connect_is_whole_and_known_to_be_set(source, connect):
+    server, statements = connect(source), "DO 'é'; " * 200 + "DO 1"
+    server.query(f'SET GLOBAL init_connect = "{statements}"')
+    try:
+        assert read_init_connect(server) == statements
+        if source.flavor is Flavor.MARIADB:
+            assert {"init_connect", "version"} & read_set_since_start(server) == {"init_connect"}
+    finally:
+        server.query("SET GLOBAL init_connect = ''")
