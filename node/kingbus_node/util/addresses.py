@@ -53,6 +53,13 @@ class Address:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+@dataclass(frozen=True, slots=True)
+class PinnedAddress(Address):
+    """A database server's address that is dialled at ``ip``. Its certificate must still name ``host``."""
+
+    ip: str
+
+
 def with_port(text: str, default_port: int) -> str:
     """Return a user's address as ``host:port``. Invalid text is returned unchanged, for the caller to refuse."""
     try:

@@ -41,7 +41,7 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Refused, ServerError, Stopped
 from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.util import pem, text_files
-from kingbus_node.util.addresses import Address
+from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.capabilities import Capability
@@ -624,8 +624,9 @@ def tls_context(tls: SourceTls) -> ssl.SSLContext | None:
 
 def _dial(endpoint: Address, wakeup: Wakeup, timeout: float) -> socket.socket:
     """Resolve the endpoint, without caching, and connect to the first address that responds."""
+    host = endpoint.ip if isinstance(endpoint, PinnedAddress) else endpoint.host
     try:
-        addresses = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+        addresses = socket.getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
         raise Disconnected(f"cannot resolve the server's name {endpoint.host!r}: {error}") from error
     problem, cause = "no address", None
