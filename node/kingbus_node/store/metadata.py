@@ -325,6 +325,7 @@ class Metadata(Mapping[str, Json]):
 
     # The managed servers, by address
     protected: Key[Sequence[str]] = Key("protected", ())  # the log has every commit that a client saw succeed on them
+    released_term: Key[int] = Key("released_term", 0)  # whose leader last released the source: see `failover.release`
     starts_fenced: Key[Sequence[str]] = Key("begin_closed", ())  # as seen before their access mode was changed
     # MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions.
     skipped: Key[Sequence[str]] = Key("lack", ())

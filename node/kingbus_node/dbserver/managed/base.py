@@ -34,6 +34,7 @@ from kingbus_node.dbserver.managed.requirements import (
 )
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -134,6 +135,15 @@ class ManagedServer(ABC):
         )
 
     # Reading
+
+    @property
+    def queries(self) -> Queries:
+        """The connection, for the readers of facts."""
+        return self._server
+
+    @property
+    def cluster(self) -> ClusterIdentity:
+        return self._cluster
 
     def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state: see `poll_server`."""
@@ -267,6 +277,10 @@ class ManagedServer(ABC):
 
     def persist_fencing(self) -> None:
         """Make the server start fenced. This does nothing on MariaDB, which needs the settings in my.cnf."""
+        return
+
+    def unpersist_fencing(self, deadline: float | None = None) -> None:  # noqa: ARG002
+        """Undo `persist_fencing`."""
         return
 
     def reaches(self, endpoint: Address) -> bool:  # noqa: ARG002

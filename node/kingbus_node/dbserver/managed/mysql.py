@@ -31,6 +31,9 @@ class MysqlServer(ManagedServer):
     def persist_fencing(self) -> None:
         self.execute(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
 
+    def unpersist_fencing(self, deadline: float | None = None) -> None:
+        self.execute(deadline, "RESET PERSIST IF EXISTS super_read_only", "RESET PERSIST IF EXISTS offline_mode")
+
     def reaches(self, endpoint: Address) -> bool:
         """Return whether this server reaches `endpoint`, using a temporary replication channel. The channel's user does
         not exist, so a refused login counts as reachable.
