@@ -190,7 +190,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "commit_seconds": "The average time until a quorum had a batch on disk; null if there was no batch.",
     },
     "NextFailover": {
-        "state": "`waiting` for `source.failover.after` to pass, `running` a promotion, or `blocked` by `reason`.",
+        "state": "`waiting` for the failover's delay to pass, `running` a promotion, or `blocked` by `reason`.",
         "text": "The same as a sentence.",
         "seconds": "The time until the failover starts; null unless it is being counted down.",
         "reason": "Why automatic failover is blocked; empty if it is not.",
@@ -302,6 +302,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "dismissed": "Whether an administrator has ended the alert about it.",
     },
     "ServerHealth": {
+        "restarts": "How often the source has restarted in the last 10 minutes, without a drain; 0 for the others.",
         "rejoin": "The last automatic rejoin of a former source; null for another server, or if rejoining is manual.",
         "behind": "Whether a replica has not yet applied a transaction that the log had 10 s ago. It can still be "
         "promoted.",
@@ -341,7 +342,10 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "waits": "False if semi-sync is or was in use, but the source does not wait for acknowledgements.",
         "clock_ahead": "Seconds by which the leader's clock is ahead of the source's.",
         "commit_wait_seconds": "How long commits on the source have waited for an acknowledgement without any of them "
-        "finishing; 0 if none waits, null if unknown or without semi-sync.",
+        "finishing; 0 if none waits, null if unknown.",
+        "commits_wait_for": "Why no commit has finished on the source for some seconds; null if commits move, if "
+        "there are none, or if that is unknown.",
+        "commit_stall_seconds": "How long commits have waited for `commits_wait_for`; otherwise 0, or null if unknown.",
         "warnings": "Settings with which the source does not log full rows, which CDC tools need, and those that a "
         "Galera cluster lacks for equal GTIDs on all members.",
         "cause": "A code for `error`: `no_space` on the nodes, or `transactions_missing` on the source; or null.",

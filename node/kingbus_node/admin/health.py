@@ -15,8 +15,9 @@ from kingbus_node.dbserver.errors import Cause
 from kingbus_node.failover.monitor import MAX_LAG
 from kingbus_node.failover.outlook import BEHIND, ServerHealth, rewind_first, summarize_rejoin
 from kingbus_node.failover.protection import Reason
+from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
 from kingbus_node.raft.errors import NO_SPACE
-from kingbus_node.source.commit_monitor import STALLED_AFTER
+from kingbus_node.source.commit_progress import WaitsFor
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import encode
@@ -56,7 +57,7 @@ def assess(status: Status) -> Health:
 
 def _waiting_commits(status: Status) -> Iterator[Finding]:
     source = status.source
-    if (source.commit_wait_seconds or 0.0) < STALLED_AFTER:
+    if source.commits_wait_for is not WaitsFor.ACKNOWLEDGEMENT:
         return
     if source.state == "connected" and not source.semi_sync and status.failover == "off":
         advice = "Reconnect its semi-sync replicas, or see docs/reference/sources.md#other-semi-sync-replicas"
@@ -103,7 +104,7 @@ def _findings(status: Status) -> Iterator[Finding]:
     """Yield the findings of a node that has a quorum and a leader, the most serious first."""
     nodes = [status.node]
     if status.role == "leader":
-        yield from _with_next_failover(status, list(_source_findings(status)))
+        yield from _with_next_failover(status, [*_progress_findings(status), *_source_findings(status)])
         yield from _member_findings(status.members)
         is_protected = status.protected is not None and status.protected.state == "protected"
         yield from _server_findings(status.servers, is_protected=is_protected)
@@ -131,6 +132,23 @@ def _findings(status: Status) -> Iterator[Finding]:
         yield Finding(f"copying the log from {status.copying.peer}", nodes=nodes)
     elif not status.ready:
         yield from (Finding("not serving replicas", reason, nodes=nodes) for reason in _unready_reasons(status))
+
+
+def _progress_findings(status: Status) -> Iterator[Finding]:
+    """Yield the faults of a source that answers. `_waiting_commits` has those that may be the cluster's."""
+    source, may_promote = status.source, status.failover != "off" and status.next_failover is None
+    promote = f", or run {rewind_first(status.servers)}`kingbus source promote`" if may_promote else ""
+    waited = f"none has finished on {source.endpoint} for {source.commit_stall_seconds or 0:.0f} s"
+    if source.commits_wait_for is WaitsFor.DISK:
+        advice = f"Unless a very large commit is being written, the disk hangs or is full: repair it{promote}"
+        yield Finding(Reason.DISK_STUCK, waited, advice)
+    elif source.commits_wait_for is WaitsFor.LOCK:
+        advice = "Wait for the backup or other session that holds it, or end that session"
+        yield Finding("commits are waiting for a global read lock on the source", waited, advice)
+    for server in status.servers:
+        if server.restarts >= CRASH_LOOP:
+            reason, advice = f"it {describe_restarts(server.restarts)}", f"Find the cause in its error log{promote}"
+            yield Finding(f"the source {server.server} keeps restarting", reason, advice)
 
 
 def _source_findings(status: Status) -> Iterator[Finding]:
@@ -166,8 +184,9 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     if protected is not None and Reason.NOT_POLLED_YET in protected.reasons:
         yield Finding("it is not known yet whether the source is protected", Reason.NOT_POLLED_YET)
     elif protected is not None and protected.state == "unprotected":
-        # `assess` reports the first; the second is no problem; `_with_next_failover` reports the third.
-        reported = (Reason.COMMITS_WAIT, Reason.WAS_PROTECTED, status.next_failover and status.next_failover.reason)
+        blocked = status.next_failover and status.next_failover.reason
+        # The last one is no problem, and the others have findings of their own.
+        reported = (Reason.COMMITS_WAIT, Reason.DISK_STUCK, blocked, Reason.WAS_PROTECTED)
         if reasons := [reason for reason in protected.reasons if reason not in reported]:
             yield Finding("the source is not protected", "; ".join(reasons))
     if (skew := abs(source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:

@@ -26,6 +26,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.facts.binlog_retention import Expiry
 from kingbus_node.ingest.status import StateName
 from kingbus_node.serve.latency import BUCKETS, LatencyHistogram
+from kingbus_node.source.commit_progress import WaitsFor
 from kingbus_node.store.metadata import RejoinState
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
@@ -125,6 +126,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     text = "Managed servers, the source included, that cannot be polled. Leader only, with source.failover on."
     down = sum(server.state in ("down", "refused") for server in servers)
     yield gauge("managed_servers_down", text, down if servers else None)
+    text = "Restarts of the source in the last 10 minutes, without a drain. Leader only, with source.failover on."
+    yield gauge("source_recent_restarts", text, sum(server.restarts for server in servers) if servers else None)
     text = "Managed servers that have errant transactions. Leader only, with source.failover on."
     errant = sum(bool(server.errant_gtids) for server in servers)
     yield gauge("managed_servers_errant", text, errant if servers else None)
@@ -200,6 +203,10 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("source_other_acknowledgers", text, source.other_acknowledgers)
     text = "Seconds that commits on the source have waited for an acknowledgement without any of them finishing."
     yield gauge("source_commit_wait_seconds", text, source.commit_wait_seconds)
+    text = "Seconds for which no commit has finished on the source, by what they wait for; 0 while they move."
+    causes = () if source.commit_stall_seconds is None else WaitsFor
+    stalls = [(cause.value, source.commit_stall_seconds if cause == source.commits_wait_for else 0) for cause in causes]
+    yield _gauges("source_commit_stall_seconds", text, "cause", stalls)
     yield counter("source_semisync_acks", "Semi-synchronous acknowledgements sent.", counters.semisync_acks)
 
     text = "This node's clock minus the source's. Leader only. Retention by age uses the earlier of the two."

@@ -351,6 +351,9 @@ class Node(Protocol):
     def stale_reason(self) -> str | None:
         """Return why this node's data may be out of date, or None if it is caught up with a quorum. Does not block."""
 
+    def find_primary(self, servers: Sequence[str]) -> tuple[str | None, int] | None:
+        """Return which of `servers` to write to, if any, and as of which log entry. None if this node cannot know."""
+
     def is_primary(self, server: str) -> bool:
         """Return whether applications should write to this server. Return False if this node cannot know."""
 

@@ -99,7 +99,7 @@ class Cluster:
             logger.warning("this node cannot be leader: %s", raft.suspended)
         if listening is None:
             run_standalone(raft, name)
-        self._journal = journal
+        self._journal, self._settings = journal, settings
 
         self._inbox = inbox = Inbox()
         self._terms = terms = LeaderTermTracker(raft, inbox, log.commit_index, options.max_in_flight, self._not_leader)
@@ -294,6 +294,11 @@ class Cluster:
     def suspend(self, reason: str | None) -> None:
         """Transfer the leadership and stop campaigning, until called with None. A bad disk does this by itself."""
         self._inbox.post(lambda: self._loop.suspend(reason))
+
+    def ignore_priorities(self, addresses: frozenset[str]) -> None:
+        """Transfer the leadership to none of these members for the sake of its priority."""
+        if addresses != self._settings.not_preferred:
+            self._inbox.post(lambda: setattr(self._settings, "not_preferred", addresses))
 
     # Membership: see `Membership` for the commands
 

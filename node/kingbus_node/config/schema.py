@@ -180,6 +180,7 @@ class Failover(_Section):
 
     ``candidates``: servers that can be promoted, in addition to ``source.endpoints``.
     ``after``: seconds for which the source must be unreachable before automatic failover.
+    ``stalled_after``: the same for a source that answers, but whose commits stand still.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
     ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
     """
@@ -187,6 +188,7 @@ class Failover(_Section):
     mode: FailoverMode = "off"
     candidates: Endpoints = ()
     after: Annotated[Duration, Field(ge=1)] = 10.0
+    stalled_after: Annotated[Duration, Field(ge=5)] = 30.0
     rejoin: Annotated[RejoinMode, Keyword] = "manual"
     admin_user_file: FilePath | None = None
     admin_password_file: FilePath | None = None

@@ -13,6 +13,7 @@ The rules:
 5. `Metadata.protected` names the source while no client can have seen a commit succeed that is not in the log. A new
    source is added before it becomes writable, and is removed as soon as the condition stops holding.
 6. Each decision is a pure function of one `Observation`. A server is polled again before its clients are shut out.
+7. Once the source has left its address, applications are routed there only after a poll has identified it again.
 """
 
 from __future__ import annotations
@@ -32,11 +33,14 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.errors import DeadlineMissedError, ServerError
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
+from kingbus_node.failover.automatic import AutomaticFailover
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
+from kingbus_node.failover.faults import source_fault
 from kingbus_node.failover.history import settle_failover
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.outage_watch import OutageWatch
 from kingbus_node.failover.outlook import (
     Outlook,
     next_failover,
@@ -94,21 +98,23 @@ class FailoverController:
         self._topology = Topology(live, log, cluster, ingest, filtered_users)
         self.topology = self._topology
         self._runner = PromotionRunner(self._topology, ingest, switcher)
-        self._reconciler = TopologyReconciler(self._topology, cluster, ingest, self._runner, self._request_promotion)
+        self._reconciler = TopologyReconciler(self._topology, ingest, self._runner)
+        self._automatic = AutomaticFailover(self._topology, self._request_promotion)
+        self._watch = OutageWatch(self._topology, cluster, ingest)
         self._drainer = Drainer(self._topology, switcher, self._request_promotion)
         self.thread = LeaderThread("failover", self._lead)
         self._changed = self.thread.changed
         self._woken = False
         self._progress_by_id: dict[int, Progress] = {}
         self._errors: list[str] = []  # of the last round
-        self._failover_refusal: str | None = None  # why the last round started no automatic failover
         live.subscribe(lambda _config: self._wake())
+        self.identified_ip = self._topology.identified_ip
         self.await_reload = self._topology.await_round
 
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
 
     def view(self) -> Primary:
-        seen = self._topology.observe()
+        seen = self._topology.observe().for_status()
         source, promotion = seen.source, seen.metadata.promotion
         step = None if promotion is None else self._progress(promotion.number).activity or "starting"
         status = seen.status(source)
@@ -125,8 +131,8 @@ class FailoverController:
         )
 
     def outlook(self) -> Outlook:
-        seen = self._topology.observe()
-        return Outlook(self._protection(seen), server_health(seen), next_failover(seen, self._failover_refusal))
+        seen = self._topology.observe().for_status()
+        return Outlook(self._protection(seen), server_health(seen), next_failover(seen, self._automatic.refusal))
 
     def _protection(self, seen: Observation) -> Protection:
         return protection(seen, self._errors) if self._topology.is_polled else Protection("off")
@@ -180,7 +186,7 @@ class FailoverController:
         is_retry = abs(time.time() - last.time) < _RETRY_WINDOW if to is None else self._topology.resolve(to) == source
         if not is_retry or seen.metadata.promotion is not None or seen.poll(source).failed:
             return None
-        if not self._is_writable(source):
+        if source_fault(seen) is not None or not self._is_writable(source):
             return None
         with self._changed:
             progress = self._progress_by_id.get(last.number, Progress())
@@ -295,6 +301,11 @@ class FailoverController:
     # The thread
 
     def _lead(self, leader_term: LeaderTerm) -> None:
+        with self._watch.running(leader_term):
+            while not self.thread.is_over(leader_term):
+                self._manage(leader_term)
+
+    def _manage(self, leader_term: LeaderTerm) -> None:
         if not self._topology.is_polled:  # without polling, the stored state of the servers would go stale
             while not self.thread.is_over(leader_term) and self._has_stale_metadata():
                 self._run_task(self._clear_metadata, leader_term)
@@ -326,7 +337,8 @@ class FailoverController:
                 logger.warning("managed servers: %s", "; ".join(problems))
             self._errors = problems
             self._sleep(leader_term, _ROUND_INTERVAL)
-        self._errors, self._failover_refusal = [], None  # they would be stale when this node leads again
+        self._errors = []  # they would be stale when this node leads again
+        self._automatic.reset()
 
     def _tasks(self) -> Iterator[Callable[[LeaderTerm], None]]:
         yield from (self._settle_failover, self._topology.forget_retired)
@@ -348,15 +360,7 @@ class FailoverController:
         # the new source may fail before it is writable
         is_named = promotion is None or promotion.to == str(self._topology.source())
         if is_named and self._topology.config.source.failover.mode == "automatic":
-            yield self._fail_over_if_down
-
-    def _fail_over_if_down(self, leader_term: LeaderTerm) -> None:
-        try:
-            self._reconciler.fail_over_if_down(leader_term)
-        except (ServerError, CommandRejected) as error:
-            self._failover_refusal = str(error)
-            raise
-        self._failover_refusal = None
+            yield self._automatic.check
 
     def _settle_failover(self, leader_term: LeaderTerm) -> None:
         config = self._topology.config

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.observation import Observation, may_change
-from kingbus_node.failover.protection import Reason, is_repointing, why_no_failover, why_starts_unfenced
+from kingbus_node.failover.observation import Observation, is_foreign, may_change
+from kingbus_node.failover.protection import Reason, is_repointing, why_starts_unfenced
+from kingbus_node.failover.state import is_primary
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Writable
@@ -18,6 +18,7 @@ from kingbus_node.util.errors import CommandRejected
 
 
 class SourceAction(Enum):
+    WITHDRAW_ROUTE = auto()
     FENCE = auto()
     ENFORCE_SEMI_SYNC = auto()
     MAKE_WRITABLE = auto()
@@ -39,9 +40,11 @@ def decide_source(seen: Observation) -> SourceDecision:
     if metadata.writable is False and metadata.settings.stopped:
         text = f"applications are not routed to {source} while replication from it is stopped"
         return SourceDecision(problem=f"{text}. If it is still the source, run `kingbus source start`")
-    if not metadata.settings.accept_missing and (lost := seen.poll(source).lost_gtids):
-        text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
-        action = None if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
+    if text := seen.why_not_source():
+        withdraw = SourceAction.WITHDRAW_ROUTE if is_primary(seen.config, metadata, str(source)) else None
+        if is_foreign(seen.state, status) or not seen.poll(source).lost_gtids:  # the reader may yet accept the latter
+            return SourceDecision(withdraw, problem=f"{text}. If the source is lost, run `kingbus source promote`")
+        action = withdraw if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
         return SourceDecision(action, problem=f"{text}. It is fenced: run `kingbus source promote`")
     if status.is_drained:
         return SourceDecision()  # see `failover.drain`
@@ -50,7 +53,8 @@ def decide_source(seen: Observation) -> SourceDecision:
         return SourceDecision(SourceAction.ENFORCE_SEMI_SYNC if is_lax else None, takes_writes=True)
     if status.upstream is not None and str(source) not in metadata.next_sources:
         return SourceDecision(problem=f"not making the source {source} writable, because it is configured as a replica")
-    if metadata.writable == Writable(str(source)) and status.mode_changed:  # and not marked as closing by a switchover
+    was_open = metadata.writable in (Writable(str(source)), Writable("", away=str(source)))  # and not closing
+    if was_open and status.mode_changed:
         text = f"{source} was fenced or made read-only outside Kingbus"
         return SourceDecision(problem=f"{text}: undo that, or restart it")
     return SourceDecision(SourceAction.MAKE_WRITABLE)
@@ -142,8 +146,10 @@ def protected_servers(seen: Observation, status: PolledServer, *, has_lapsed: bo
     """
     source = seen.source
     was_protected = seen.is_protected and not has_lapsed
+    # A restart turns semi-sync off, but no client gets in before Kingbus has turned it on again.
+    is_unopened = was_protected and status.access.is_fenced and status.access.is_read_only and not status.mode_changed
     is_safe = (
-        not status.risks
+        (is_unopened or not status.risks)
         and not why_starts_unfenced(source, status, seen.state)
         and (was_protected or (seen.is_acknowledging(source) and not seen.errant_gtids(status)))
     )
@@ -155,69 +161,6 @@ def _is_stopped(seen: Observation, endpoint: Address) -> bool:
     """Return whether a candidate's replication may still be stopped by an unfinished promotion."""
     status = seen.status(endpoint)
     return status is None or (status.upstream is not None and not status.upstream.running)
-
-
-def describe_outage(seen: Observation) -> str:
-    return f"{seen.source} has been unreachable for {seen.poll(seen.source).age:.0f} s"
-
-
-def is_failover_due(seen: Observation) -> bool:
-    """Return whether the source has answered neither the polls nor the reader for long enough to be replaced."""
-    is_silent = seen.poll(seen.source).age >= seen.config.source.failover.after
-    return is_silent and seen.reader.state is not SourceState.CONNECTED
-
-
-class Obstacle(Enum):
-    """A reason why there can be no automatic failover."""
-
-    NEEDS_MYSQL = auto()
-    NO_GTIDS = auto()
-    SINGLE_NODE = auto()
-    UNPROTECTED = auto()
-    NO_CANDIDATE = auto()
-
-
-def failover_obstacle(seen: Observation) -> Obstacle | None:
-    """Return what rules out an automatic failover, as far as that is known without asking the nodes and the candidate.
-    The leader acts on this, and status reports it before the failover is due.
-    """
-    if seen.state.flavor is Flavor.MARIADB:  # its replicas cannot test whether they reach the source
-        return Obstacle.NEEDS_MYSQL
-    if why_no_failover(seen.state):
-        return Obstacle.NO_GTIDS
-    if not seen.has_other_voter:
-        return Obstacle.SINGLE_NODE
-    if not seen.is_protected or seen.state.flavor is None:
-        return Obstacle.UNPROTECTED
-    is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in seen.polls.values())
-    if seen.polls and is_known and not seen.promotable() and not seen.awaits_repointing():
-        return Obstacle.NO_CANDIDATE
-    return None
-
-
-def automatic_target(seen: Observation) -> Address | None:
-    """Return the candidate for an automatic failover: the one that has applied the most of the log. None if no failover
-    is due, or no candidate is ready yet. Raises CommandRejected if one is due, but there can be none.
-    """
-    if not is_failover_due(seen):
-        return None
-    if (obstacle := failover_obstacle(seen)) is None:
-        return min(seen.promotable(), key=seen.missing_count, default=None)
-    down = describe_outage(seen)
-    refusals = {
-        Obstacle.NEEDS_MYSQL: f"{down}. Automatic failover needs MySQL: run `kingbus source promote`",
-        Obstacle.NO_GTIDS: str(why_no_failover(seen.state)),
-        Obstacle.SINGLE_NODE: describe_unconfirmed(down),
-        Obstacle.UNPROTECTED: (
-            f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
-        ),
-        Obstacle.NO_CANDIDATE: f"{down}, and no candidate can be promoted",
-    }
-    raise CommandRejected(refusals[obstacle])
-
-
-def describe_unconfirmed(outage: str) -> str:
-    return f"{outage}, but no other node confirms that: not failing over"
 
 
 def requested_target(seen: Observation, target: Address | None) -> Address:

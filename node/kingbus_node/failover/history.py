@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, replace
+from textwrap import shorten
+from typing import Final
 
 from kingbus_node.config.schema import Config
+from kingbus_node.failover.faults import Fault, Kind, probation_changes
 from kingbus_node.failover.observation import Observation
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import (
@@ -22,6 +25,8 @@ from kingbus_node.store.metadata import (
     StoredFailover,
 )
 from kingbus_node.util.addresses import Address
+
+_MAX_REASON: Final = 300  # characters; a list of GTIDs can be long
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,14 +50,19 @@ class LastPromotion:
     to: str
 
 
-def announce_failover(seen: Observation, request: Promotion, *, is_switchover: bool, was_reached: bool) -> Changes:
+def announce_failover(
+    seen: Observation, request: Promotion, fault: Fault | None, *, is_switchover: bool, was_reached: bool
+) -> Changes:
     """Return the metadata change to commit just before the source is switched to the target of `request`.
+    `fault`: the source's when the promotion began.
     `was_reached`: the promotion could begin to stop writes on the old source.
     """
     if is_switchover and not request.automatic:
         return Metadata.next_failover.to(None)
     former, poll = seen.source, seen.poll(seen.source)
-    if is_switchover:
+    if fault is not None and fault.kind is not Kind.DOWN:
+        reason = shorten(fault.text, _MAX_REASON)
+    elif is_switchover:
         reason = "the source was unreachable, and came back during the promotion"
     elif poll.failed:
         reason = f"the source {'refused the admin account' if poll.refused else 'was unreachable'}: {poll.error}"
@@ -64,7 +74,8 @@ def announce_failover(seen: Observation, request: Promotion, *, is_switchover: b
     failover = StoredFailover(
         request.number, int(time.time()), str(former), request.to, reason, request.automatic, protected
     )
-    return Metadata.next_failover.to(failover)
+    counted = probation_changes(seen, fault) if fault is not None and request.automatic else {}
+    return Metadata.next_failover.to(failover) | counted
 
 
 def settle_failover(metadata: Metadata, source: str) -> Changes:

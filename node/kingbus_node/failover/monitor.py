@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import socket
 import threading
 import time
 from collections import deque
@@ -17,6 +18,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
+from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.requirements import RunByOthers
@@ -30,6 +32,9 @@ logger = logging.getLogger(__name__)
 
 _INTERVAL: Final = 1.0
 _PRIVILEGE_CHECK_INTERVAL: Final = 20.0
+_MIN_INTERVAL: Final = 0.1
+_OVERDUE: Final = 3.0
+"""Seconds without an answer after which a server has missed a poll."""
 _STALE_AFTER: Final = 10.0
 """Seconds after which a poll is stale. This allows for a slow poll in progress."""
 MAX_LAG: Final = 10.0
@@ -49,6 +54,7 @@ class LastPoll:
     outdated: bool = False  # Kingbus has changed the server since `at`
     log_gtids: ExecutedSet | None = None  # the log's GTIDs before the poll began
     earlier_gtids: ExecutedSet | None = None  # the log's GTIDs at least `MAX_LAG` before that
+    ip: str | None = None  # at which the server answered
 
     @property
     def current(self) -> PolledServer | None:
@@ -64,11 +70,13 @@ class LastPoll:
         return self.error is not None
 
     @property
+    def is_overdue(self) -> bool:
+        return self.failed or self.age > _OVERDUE
+
+    @property
     def lost_gtids(self) -> str:
         """The GTIDs that the log had before the poll, and that the server lacks. A source has lost them."""
-        if self.status is None or self.log_gtids is None:
-            return ""
-        return str(compare(self.status.gtids, self.log_gtids).missing(ignore_unknown_domains=True))
+        return "" if self.status is None else lost_gtids(self.status.gtids, self.log_gtids)
 
     @property
     def is_behind(self) -> bool:
@@ -76,6 +84,13 @@ class LastPoll:
         if status is None or not earlier or earlier.flavor is not status.dialect.flavor:
             return False
         return bool(unapplied_gtids(status, earlier))
+
+
+def lost_gtids(gtids: ServerGtids, log_gtids: ExecutedSet | None) -> str:
+    """Return those of the log's GTIDs that a server lacks, as text. The log must have been read first."""
+    if log_gtids is None or log_gtids.flavor is not gtids.executed.flavor:
+        return str(log_gtids or "")
+    return str(compare(gtids, log_gtids).missing(ignore_unknown_domains=True))
 
 
 def unapplied_gtids(status: PolledServer, log_gtids: ExecutedSet) -> str:
@@ -109,12 +124,20 @@ class _Poller:
         self._uuid = log.state.metadata.cluster_uuid
         self._samples: deque[tuple[float, ExecutedSet | None]] = deque()  # the log's GTIDs at each recent poll
         self._interrupter = Interrupter()
+        self._ip: str | None = None
+        self._filters_at = 0.0  # when to ask again for filters that could not be read
+        self.due = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"poll-{endpoint}", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
         """Stop polling without blocking, even if the server hangs."""
         self._interrupter.stop()
+        self.due.set()
+
+    def _on_connect(self, sock: socket.socket) -> None:
+        self._interrupter.track(sock)
+        self._ip = sock.getpeername()[0]
 
     def _run(self) -> None:
         server: ManagedServer | None = None
@@ -129,7 +152,7 @@ class _Poller:
                     server = None
                 if server is None:
                     server = connect_admin(
-                        self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._interrupter.track
+                        self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
                     )
                     check_at, filters = 0.0, None
                 started = time.monotonic()
@@ -151,7 +174,9 @@ class _Poller:
                             server.persist_fencing()
                     self._limit.adjust(server, status)
                 if self._is_comparable(self._endpoint, status):
-                    self.last_poll = LastPoll(status, at=started, log_gtids=log_gtids, earlier_gtids=earlier_gtids)
+                    self.last_poll = LastPoll(
+                        status, at=started, log_gtids=log_gtids, earlier_gtids=earlier_gtids, ip=self._ip
+                    )
             except ServerError as error:
                 self._fail(error)
                 if server is not None:
@@ -160,7 +185,9 @@ class _Poller:
             except Exception as error:
                 logger.exception("unexpected error while polling %s", self._endpoint)
                 self._fail(error)
-            self._interrupter.stopped.wait(_INTERVAL)
+            self._interrupter.stopped.wait(min(_MIN_INTERVAL, _INTERVAL))
+            self.due.wait(_INTERVAL - _MIN_INTERVAL)
+            self.due.clear()
         if server is not None:
             server.close()
         self._interrupter.close()
@@ -175,10 +202,12 @@ class _Poller:
 
     def _filters(self, status: PolledServer) -> tuple[str, ...] | None:
         """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
-        if status.commits_waiting and status.gtids.executed == (self.last_poll.status or status).gtids.executed:
+        has_moved = status.gtids.executed != (self.last_poll.status or status).gtids.executed
+        if not has_moved and (status.commits_waiting or time.monotonic() < self._filters_at):
             return None
         with contextlib.suppress(ServerError), connect_admin(self._endpoint, self._settings, self._uuid) as server:
             return server.binlog_filters()
+        self._filters_at = time.monotonic() + _PRIVILEGE_CHECK_INTERVAL
         return None
 
     def _fail(self, cause: Exception) -> None:
@@ -219,6 +248,10 @@ class ServerMonitor:
             poller.settings = settings
             if server not in self._pollers:
                 poller.close()
+
+    def poll_now(self, server: Address) -> None:
+        if (poller := self._pollers.get(server)) is not None:
+            poller.due.set()
 
     @property
     def polls(self) -> Mapping[Address, LastPoll]:

@@ -16,6 +16,7 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.outage import Outage
 from kingbus_node.failover.protection import (
     Candidate,
     candidate_problems,
@@ -23,6 +24,7 @@ from kingbus_node.failover.protection import (
     is_this_cluster,
     why_no_failover,
 )
+from kingbus_node.failover.restarts import recent_restarts
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import first_endpoint
@@ -46,6 +48,7 @@ class Observation:
     has_other_voter: bool  # there is a node to ask whether it reaches the source
     filtered_users: frozenset[str]
     repoint_failures: Mapping[Address, str]  # why a replica that is still stranded could not be repointed
+    outage: Outage | None = None  # of `source`
 
     @property
     def metadata(self) -> Metadata:
@@ -68,6 +71,15 @@ class Observation:
         """Return a copy with another poll of a server. That poll must have ended before `state` was read."""
         return replace(self, polls={**self.polls, endpoint: poll})
 
+    def for_status(self) -> Observation:
+        """Return a copy in which a candidate that was ready stays so until its next poll, although Kingbus has just
+        changed it. The last step of a rejoin would otherwise end the protection for a moment.
+        """
+        if not any(poll.outdated for poll in self.polls.values()):
+            return self
+        trusted = replace(self, polls={at: replace(poll, outdated=False) for at, poll in self.polls.items()})
+        return replace(self, polls={**self.polls, **{at: trusted.polls[at] for at in trusted.promotable()}})
+
     def require_gtids(self) -> None:
         """Raise CommandRejected if servers cannot be compared with the log."""
         if why := why_no_failover(self.state):
@@ -83,18 +95,42 @@ class Observation:
         reader = self.reader
         return reader.state is SourceState.CONNECTED and reader.endpoint == source and reader.semi_sync
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the source's disk keeps it from committing."""
+        commits = self.reader.commits
+        return commits is not None and commits.is_stuck and self.reader.endpoint == self.source
+
+    def why_not_source(self) -> str:
+        """Return why the server that was polled at the source's address is not the source with its history, or ''."""
+        if (status := self.status(self.source)) is None:
+            return ""
+        lost = "" if self.metadata.settings.accept_missing else self.poll(self.source).lost_gtids
+        if lost and not is_foreign(self.state, status):
+            return f"{self.source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
+        if (identity := source_identity(self.state)) not in (None, status.identity.key):
+            return f"the server at {self.source} is {status.identity.key}, but the source is {identity}"
+        return ""
+
+    def recent_restarts(self) -> list[int]:
+        poll = self.poll(self.source)
+        if poll.status is None:
+            return []
+        return recent_restarts(self.source, self.metadata, poll.status.boot + poll.status.uptime + poll.age)
+
     def possible_loss(self) -> str | None:
         """Describe what replacing the source now could lose; None if all commits that clients saw are safe."""
         status = self.poll(self.source).current
         if status is not None and status.binlog_filters:
             return f"{self.source} {FILTERED}: the filtered writes are on no other server"
-        if status is not None or self.is_protected:
+        if self.is_protected or (status is not None and not self.is_stalled and not self.why_not_source()):
             return None  # it is up and will be made read-only first, or all its visible commits are in the log
         return self.describe_loss()
 
     def describe_loss(self) -> str:
+        fault = "has failed" if self.is_stalled or self.why_not_source() else "is unreachable"
         return (
-            f"{self.source} is unreachable and was not protected when it was last seen: transactions that it committed "
+            f"{self.source} {fault} and was not protected when it was last seen: transactions that it committed "
             f"after {self.state.executed or 'its start'} may be lost permanently"
         )
 
@@ -221,8 +257,19 @@ def may_change(config: Config, state: LogState, endpoint: Address, status: Polle
     if config.source.failover.mode == "off":
         return False
     if endpoint == first_endpoint(config, state.metadata):
-        return True
+        return not is_foreign(state, status)
     return _has_connected_here(config, state, status.upstream) and not _has_foreign_position(state, status)
+
+
+def is_foreign(state: LogState, status: PolledServer) -> bool:
+    """Return whether a server at the source's address has another identity and another history. It may be another
+    cluster's source, so Kingbus must not even fence it.
+    """
+    if source_identity(state) in (None, status.identity.key) or state.executed is None:
+        return False
+    if status.dialect.flavor is not state.flavor:
+        return True
+    return bool(status.gtids.executed) and not compare(status.gtids, state).shares_history()
 
 
 def _has_connected_here(config: Config, state: LogState, upstream: Upstream | None) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from kingbus_node.failover.decisions import Obstacle, failover_obstacle
+from kingbus_node.failover.faults import Kind, Obstacle, failover_obstacle, source_fault
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import (
@@ -19,17 +19,21 @@ from kingbus_node.failover.protection import (
     why_not_replica,
 )
 from kingbus_node.failover.rejoin_decisions import current_rejoin
-from kingbus_node.source.commit_monitor import STALLED_AFTER
+from kingbus_node.source.commit_progress import WaitsFor
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import AutomaticRejoin, RejoinState
 from kingbus_node.util.addresses import Address
 
-_OVERDUE: Final = 3.0
-"""Seconds without an answer after which a server, which is polled every second, has missed a poll."""
-
 BEHIND: Final = "a failover to it loses nothing, but writes wait until it has caught up"
 
+_CONDITIONS: Final = {
+    Kind.DOWN: "unless a node or the candidate reaches the source",
+    Kind.REPLACED: "unless the source returns to its address",
+    Kind.CUT_OFF: "unless a node reaches the source, which seems to be running: check the network and the accounts",
+    Kind.STALLED: "unless commits go on",
+    Kind.CRASHING: "once a candidate has caught up",
+}
 _REJOIN_SUMMARIES: Final = {RejoinState.RUNNING: "is rejoining", RejoinState.REFUSED: "cannot be rewound"}
 
 ServerState = Literal["up", "detached", "down", "refused", "unknown"]
@@ -47,6 +51,7 @@ class ServerHealth:
     obstacle: str = ""
     behind: bool = False
     rejoin: AutomaticRejoin | None = None
+    restarts: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,18 +82,22 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
     ]
     if seen.is_protected:
-        if seen.poll(seen.source).failed:
+        if seen.poll(seen.source).failed or seen.is_stalled or seen.why_not_source():
             reasons.append(Reason.WAS_PROTECTED)
     elif not reasons:
         reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
+    if not reasons and (writable := seen.metadata.writable) and writable.away:
+        reasons = [f"{seen.source} has been away, and applications are not routed to it yet"]
     reasons += errors
     return Protection("unprotected" if reasons else "protected", reasons)
 
 
 def _reader_problems(seen: Observation) -> Iterator[str]:
     """Yield why a source that answers gets no acknowledgements."""
-    if (seen.reader.commit_wait_seconds or 0.0) >= STALLED_AFTER:
+    if (commits := seen.reader.commits) is not None and commits.stall is WaitsFor.ACKNOWLEDGEMENT:
         yield Reason.COMMITS_WAIT
+    if seen.is_stalled:
+        yield Reason.DISK_STUCK
     stopped = seen.metadata.settings.stopped
     if (stopped or seen.reader.error is not None) and seen.status(seen.source) is not None:
         advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
@@ -112,7 +121,11 @@ def server_health(seen: Observation) -> list[ServerHealth]:
     """Return the state of each managed server; an empty list while this node does not poll them."""
     obstacles = {candidate.server: candidate.reasons[0] for candidate in seen.candidates() if candidate.reasons}
     return [
-        replace(_server_health(seen, at, poll, obstacles.get(str(at), "")), rejoin=_rejoin(seen, at))
+        replace(
+            _server_health(seen, at, poll, obstacles.get(str(at), "")),
+            rejoin=_rejoin(seen, at),
+            restarts=len(seen.recent_restarts()) if at == seen.source else 0,
+        )
         for at, poll in seen.polls.items()
     ]
 
@@ -175,27 +188,28 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
     """
     source, failover = seen.source, seen.config.source.failover
     poll, reader = seen.poll(source), seen.reader
-    is_silent = poll.failed or poll.age > _OVERDUE
-    if not seen.is_managed or poll.run_by_others or not (is_silent or reader.error is not None):
+    fault = source_fault(seen)
+    is_failing = poll.is_overdue or fault is not None
+    if not seen.is_managed or poll.run_by_others or not (is_failing or reader.error is not None):
         return None
     promotion = seen.metadata.promotion
-    if promotion is not None and not (is_silent and promotion.to == str(source)):  # a new source may fail, too
+    if promotion is not None and not (is_failing and promotion.to == str(source)):  # a new source may fail, too
         how = " automatically" if promotion.automatic else ""
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
     if failover.mode != "automatic":
         return None
     why, advice = (refusal, "") if refusal else _describe_obstacle(seen)
     if why:
-        why = f"{why}. {advice}" if advice and is_silent else why  # do not advise replacing a source that answers
+        why = f"{why}. {advice}" if advice and is_failing else why  # do not advise replacing a source that works
         return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
     will = "Kingbus will fail over automatically"
-    if reader.state is SourceState.CONNECTED:
+    if fault is None and reader.state is SourceState.CONNECTED:
         return NextFailover("waiting", f"{will} if the binlog connection to the source fails too")
-    if not is_silent:
+    if fault is None:
         return NextFailover("waiting", f"{will} if the source answers no poll for {failover.after:g} s")
-    left = max(0.0, failover.after - poll.age)
+    left = max(0.0, fault.left)
     when = f"in {math.ceil(left)} s" if left else "now"
-    return NextFailover("waiting", f"{will} {when}, unless a node or the candidate reaches the source", round(left, 1))
+    return NextFailover("waiting", f"{will} {when}, {_CONDITIONS[fault.kind]}", round(left, 1))
 
 
 def _describe_obstacle(seen: Observation) -> tuple[str, str]:
@@ -216,6 +230,8 @@ def _describe_obstacle(seen: Observation) -> tuple[str, str]:
             return "the source was not protected", advice
         case Obstacle.NO_CANDIDATE:
             return "no candidate can be promoted", ""
+        case Obstacle.FUTILE:
+            return "the last failovers did not help", f"Remove the cause, or run {first}{promote}"
 
 
 def rewind_first(servers: Sequence[ServerHealth]) -> str:

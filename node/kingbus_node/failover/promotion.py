@@ -14,6 +14,7 @@ from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, 
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
+from kingbus_node.failover.faults import Kind, source_fault
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_marked, why_not_replica
@@ -47,6 +48,7 @@ class Progress:
     steps: list[Step] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     is_switchover: bool = False
+    is_stalled: bool = False  # the old source answers, but cannot commit
     read_only_at: float | None = None
     writable_at: float | None = None
     error: CommandRejected | None = None
@@ -102,6 +104,8 @@ class PromotionRunner:
     def _replace_source(self, leader_term: LeaderTerm, request: Promotion, target: Address, progress: Progress) -> None:
         """Run the steps up to recording `target` as the source in the cluster metadata."""
         source = progress.old_source = self._topology.source()
+        fault = source_fault(self._topology.observe())
+        progress.is_stalled = fault is not None and fault.kind is Kind.STALLED
         with self._topology.repoint_lock(target):  # an automatic rejoin of it yields now, and no other one begins
             pass
         with (
@@ -128,6 +132,7 @@ class PromotionRunner:
                 announced = announce_failover(
                     self._topology.observe(),
                     request,
+                    fault,
                     is_switchover=progress.is_switchover,
                     was_reached=progress.read_only_at is not None,
                 )
@@ -157,8 +162,11 @@ class PromotionRunner:
         """Connect to the source, or return None if it has failed. One failed poll does not prove that, and a failover
         would leave the clients of a working source with commits that never return.
         """
-        poll = self._topology.observe().poll(source)
-        if poll.failed and request.automatic:  # all nodes and the candidate have just tried
+        seen = self._topology.observe()
+        poll = seen.poll(source)
+        if request.automatic and poll.is_overdue and not seen.reader.is_receiving:  # the nodes have just tried
+            return None
+        if seen.is_stalled or seen.why_not_source():  # it cannot hand over, and any change of it may hang
             return None
         try:
             return self._topology.connect(source)
@@ -215,7 +223,7 @@ class PromotionRunner:
         if failed is None:
             return False
         seen = self._topology.observe()
-        return seen.status(failed) is not None and not seen.poll(failed).lost_gtids
+        return seen.status(failed) is not None and not seen.why_not_source() and not seen.is_stalled
 
     def _stop_replication(
         self,
@@ -381,9 +389,12 @@ class PromotionRunner:
                     return
             leader_term.check()
             status = seen.reader
-            if status.state is SourceState.CONNECTED and not status.semi_sync and not reconnected:
-                self._ingest.resume()  # the reader connected before semi-sync was enabled
+            is_async = status.state is SourceState.CONNECTED and not status.semi_sync
+            if (is_async or status.error is not None) and not reconnected:
+                self._ingest.resume()  # the reader connected before semi-sync was enabled, or is waiting to retry
                 reconnected = True
+            if seen.poll(target).failed:
+                server.poll()  # raises if it has crashed again: waiting on would hold up a failover
             if time.monotonic() > deadline:
                 raise CommandRejected(
                     f"not making {target} writable, because the cluster does not acknowledge its commits: "
@@ -394,6 +405,9 @@ class PromotionRunner:
     def _rejoin_old_source(self, leader_term: LeaderTerm, target: Address, progress: Progress) -> None:
         """Make the old source a replica after a switchover. It takes no writes even if this fails."""
         old = progress.old_source
+        if old is not None and progress.is_stalled:  # its clients must move on, and polls of it may hang
+            with contextlib.suppress(ServerError), self._topology.connect_for_changes(old) as server:
+                server.fence(self._topology.deadline())
         if old is None or not progress.is_switchover:
             return
         try:

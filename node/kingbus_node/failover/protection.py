@@ -40,6 +40,7 @@ class Reason(StrEnum):
     REPOINTING = "is being repointed to a working node"
     NOT_POLLED_YET = "this leader has not looked at the servers yet"
     WAS_PROTECTED = "the log has all commits that clients saw before the source failed, so a failover loses none"
+    DISK_STUCK = "commits are waiting for the source's disk"
     COMMITS_WAIT = "commits are waiting on the source for an acknowledgement"
 
 

@@ -8,65 +8,44 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
-from collections.abc import Callable
-from typing import Final
 
-from kingbus_node.cluster import rpc
-from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.dbserver.errors import Refused, ServerError
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.decisions import (
     ReplicaAction,
     SourceAction,
     SourceDecision,
-    automatic_target,
     decide_replica,
     decide_source,
-    describe_outage,
-    describe_unconfirmed,
-    is_failover_due,
     protected_servers,
     skipping_replicas,
 )
+from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.promotion import Progress, PromotionRunner
 from kingbus_node.failover.repoint import Repointer
+from kingbus_node.failover.restarts import start_changes
 from kingbus_node.failover.state import event_metadata
 from kingbus_node.failover.topology import Topology, with_known_source
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.source.metadata import source_identity
-from kingbus_node.store.metadata import Metadata, Promotion, Writable
+from kingbus_node.store.metadata import Metadata, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-_TRANSFER_TIMEOUT: Final = 10.0
-_REACH_RPC: Final = "reach"
-_REACH_TIMEOUT: Final = 5.0
-
 
 class TopologyReconciler:
     """Keeps the source writable and the other servers read-only or fenced. One thread calls its methods in a loop."""
 
-    def __init__(
-        self,
-        topology: Topology,
-        cluster: Cluster,
-        ingest: IngestManager,
-        runner: PromotionRunner,
-        request_promotion: Callable[[LeaderTerm, Promotion], object],
-    ) -> None:
+    def __init__(self, topology: Topology, ingest: IngestManager, runner: PromotionRunner) -> None:
         self._topology = topology
-        self._cluster = cluster
         self._ingest = ingest
         self._runner = runner
         self._repointer = Repointer(topology)
-        self._request_promotion = request_promotion
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
         self._fencing: set[Address] = set()  # servers that were fenced, but may still have clients
-        rpc.register(cluster, _REACH_RPC, self._handle_reach)
 
     def reconcile_source(self, leader_term: LeaderTerm) -> None:
         """Keep the source writable, or fence it. Raises CommandRejected for what an administrator must solve."""
@@ -77,7 +56,11 @@ class TopologyReconciler:
         self._topology.record_startup(leader_term, source, status)
         if decision.takes_writes:
             changes = Metadata.writable.to(Writable(str(source))) | event_metadata(status)
-            self._topology.record(leader_term, lambda metadata: changes | with_known_source(metadata, source, status))
+            known = seen.metadata.writable  # the route may be withdrawn meanwhile
+            self._topology.record(
+                leader_term,
+                lambda old: changes | with_known_source(old, source, status) if old.writable == known else {},
+            )
         if decision.action is not None:
             with self._topology.connect(source) as server:
                 decision = self._correct_source(leader_term, source, server)
@@ -92,7 +75,9 @@ class TopologyReconciler:
             return decision
         self._topology.record_startup(leader_term, source, status)
         with self._topology.changing(source):
-            if decision.action is SourceAction.FENCE:
+            if decision.action is SourceAction.WITHDRAW_ROUTE:
+                self._topology.withdraw_route(leader_term, source)
+            elif decision.action is SourceAction.FENCE:
                 self._topology.record(leader_term, Metadata.writable.to(False))
                 server.fence(self._topology.deadline())
                 server.stop_writes(self._topology.deadline())
@@ -122,7 +107,9 @@ class TopologyReconciler:
         for endpoint in seen.polls:
             if (status := seen.status(endpoint)) is not None:
                 with contextlib.suppress(CommandRejected):  # the failure is reported until it is over
-                    self._repointer.check(leader_term, seen, endpoint, status, urgent=seen.poll(seen.source).failed)
+                    self._repointer.check(
+                        leader_term, seen, endpoint, status, urgent=seen.poll(seen.source).failed or seen.is_stalled
+                    )
             if failure := self._topology.repoint_failures.get(endpoint):
                 problems.append(failure)
         if problems:
@@ -157,71 +144,25 @@ class TopologyReconciler:
         for endpoint, poll in seen.polls.items():
             if poll.current is not None:
                 self._topology.record_startup(leader_term, endpoint, poll.current)
+        if (status := seen.status(seen.source)) is not None and not seen.why_not_source():
+            self._record_start(leader_term, seen, status)
         if skipping := skipping_replicas(seen):
             self._topology.record(
                 leader_term, lambda old: Metadata.skipped.to([*dict.fromkeys([*old.skipped, *skipping])])
             )
         self._topology.record_upstreams(leader_term, seen.working_upstreams())
 
+    def _record_start(self, leader_term: LeaderTerm, seen: Observation, status: PolledServer) -> None:
+        if changes := seen.metadata.difference(start_changes(seen.source, status, seen.metadata)):
+            self._topology.record(leader_term, changes)
+
     def record_protection(self, leader_term: LeaderTerm) -> None:
         seen = self._topology.observe()
         status = seen.status(seen.source)
-        if status is None:
+        if status is None or seen.why_not_source():
             return  # keep the state from when it was last reachable
         last_source, last_count = self._unacknowledged
         self._unacknowledged = str(seen.source), status.semi_sync.unacknowledged
         has_lapsed = last_source == str(seen.source) and status.semi_sync.unacknowledged > last_count
         protected = protected_servers(seen, status, has_lapsed=has_lapsed)
         self._topology.record(leader_term, Metadata.protected.to(protected))
-
-    def fail_over_if_down(self, leader_term: LeaderTerm) -> None:
-        """Start an automatic failover if neither the nodes nor the best candidate can reach the source."""
-        seen = self._topology.observe()
-        if (target := automatic_target(seen)) is None:
-            return
-        source, down = seen.source, describe_outage(seen)
-        reached, unanswered = self._ask_voters(source)
-        if reached is not None:
-            logger.warning("%s, but node %s reaches it: transferring the leadership there", down, reached)
-            self._cluster.transfer(reached, time.monotonic() + _TRANSFER_TIMEOUT)
-            return
-        if unanswered:
-            raise CommandRejected(describe_unconfirmed(down))
-        with self._topology.connect(target) as server:
-            if server.reaches(source):
-                raise CommandRejected(f"{down} from the cluster, but {target} reaches it: check the network")
-        seen = self._topology.observe()  # asking has taken seconds, in which the source may have come back
-        if seen.source != source or not is_failover_due(seen):
-            return
-        logger.warning("%s from all nodes and from %s: starting automatic failover to that candidate", down, target)
-        self._request_promotion(leader_term, Promotion(0, str(target), str(source), automatic=True))
-
-    def _ask_voters(self, source: Address) -> tuple[str | None, bool]:
-        """Ask the other voters whether they reach the source. Return the name of one that does, if any, and whether
-        none of them answered. Raises CommandRejected if the server responds but refuses the login.
-        """
-        unanswered, address = True, self._cluster.address
-        for member in (m for m in self._cluster.members() if m.address != address and m.role == "voter"):
-            with contextlib.suppress(rpc.RpcError):
-                response = rpc.call(self._cluster, member, _REACH_RPC, str(source), _REACH_TIMEOUT)
-                if response is True:
-                    return member.name, False
-                if isinstance(response, str):
-                    text = f"{source} refuses the login: {response}. If it was replaced, run `kingbus source promote`"
-                    raise CommandRejected(text)
-                unanswered = unanswered and response is not False
-        return None, unanswered
-
-    def _handle_reach(self, request: object) -> object:
-        """Tell the leader whether this node reaches the source: a bool, a login error, or None if it is unmanaged."""
-        servers = {str(address): address for address in self._topology.settings().servers}
-        endpoint = servers.get(str(request))
-        if endpoint is None:
-            return None
-        try:
-            with self._topology.connect(endpoint) as server:
-                return server.poll().identity.key == source_identity(self._topology.state)
-        except Refused as error:
-            return str(error)
-        except ServerError:
-            return False

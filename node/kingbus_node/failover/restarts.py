@@ -1,4 +1,4 @@
-"""Pure functions that notice a MySQL server that restarts unfenced, because it runs with ``--no-defaults``.
+"""Pure functions that notice a source in a crash loop, and a MySQL that restarts unfenced (``--no-defaults``).
 
 The cluster metadata holds each server's `PolledServer.unproven_boot`, and whether it ignored its persisted settings at
 that start. It does so twice, because leaders of earlier releases maintain only `Metadata.boots`. Their start times are
@@ -7,10 +7,38 @@ late by the duration of a poll, so they also mark a server that merely stalled.
 
 from __future__ import annotations
 
+from typing import Final
+
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.store.metadata import Boot, Changes, Metadata
+from kingbus_node.store.metadata import Boot, Changes, Metadata, SourceStarts
 from kingbus_node.util.addresses import Address
+
+CRASH_LOOP: Final = 3
+"""The number of restarts within `_CRASH_WINDOW` that make a crash loop."""
+_CRASH_WINDOW: Final = 600  # seconds
+
+
+def start_changes(source: Address, status: PolledServer, metadata: Metadata) -> Changes:
+    """Return the change that records the source's current start. A restart after a drain is no crash."""
+    known = metadata.source_starts
+    if known is None or known.server != str(source) or str(source) in metadata.drained:
+        return Metadata.source_starts.to(SourceStarts(str(source), status.boot, ()))
+    if status.boot == known.last:
+        return {}
+    restarts = [*recent_restarts(source, metadata, status.boot), status.boot]
+    return Metadata.source_starts.to(SourceStarts(str(source), status.boot, restarts))
+
+
+def recent_restarts(source: Address, metadata: Metadata, now: float) -> list[int]:
+    """Return the times of the source's recent restarts. `now` is by the source's clock."""
+    known = metadata.source_starts
+    restarts = known.restarts if known is not None and known.server == str(source) else ()
+    return [time for time in restarts if abs(now - time) < _CRASH_WINDOW]
+
+
+def describe_restarts(count: int) -> str:
+    return f"has restarted {count} times in the last {_CRASH_WINDOW // 60} minutes"
 
 
 def ignores_persisted_settings(endpoint: Address, status: PolledServer, metadata: Metadata) -> bool:

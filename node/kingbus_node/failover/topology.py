@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -21,17 +22,21 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor
 from kingbus_node.failover.nodes import node_addresses
-from kingbus_node.failover.observation import Observation, looks_errant, may_change
+from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
+from kingbus_node.failover.outage import Outage
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import first_endpoint, managed_settings
-from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion
+from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, Writable
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+
+logger = logging.getLogger(__name__)
 
 _POLL_INTERVAL: Final = 0.005
 _POLL_WAIT: Final = 3.0
@@ -64,6 +69,7 @@ class Topology:
         self._named = set(live.current.source.servers)  # by this node's file, since the node started
         self._repoint_locks: dict[Address, threading.Lock] = {}
         self.repoint_failures: dict[Address, str] = {}  # see `Observation`
+        self.outage: Outage | None = None
         self.hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
         live.subscribe(self._on_reload)
@@ -182,17 +188,39 @@ class Topology:
         # After the state: a poll from before a promotion must not be judged by the roles after it.
         changed_at = self._changed_at.copy()
         config, members = self.config, self._cluster.members()
+        source, outage = first_endpoint(config, state.metadata), self.outage
         return Observation(
             config=config,
             polls={at: replace(poll, outdated=poll.at < changed_at.get(at, 0.0)) for at, poll in polls.items()},
             state=state,
-            source=first_endpoint(config, state.metadata),
+            source=source,
             reader=self._ingest.status(),
             nodes=node_addresses(members, self._cluster.info_of, config.raft.isolation),
             has_other_voter=any(member.role == "voter" and not member.leader for member in members),
             filtered_users=frozenset(self._filtered_users()),
             repoint_failures=self.repoint_failures.copy(),
+            outage=outage if outage is not None and outage.source == source else None,
         )
+
+    def poll_now(self, endpoint: Address) -> None:
+        if (monitor := self._monitor) is not None:
+            monitor.poll_now(endpoint)
+
+    def identified_ip(self, server: Address) -> str | None:
+        """Return the IP address at which the last poll found `server` to be the source with its history, or the target
+        of a promotion. None if this leader does not know.
+        """
+        monitor = self._monitor
+        poll = LastPoll() if monitor is None else monitor.polls.get(server, LastPoll())
+        state, status = self._log.state, poll.current
+        if status is None or is_foreign(state, status):
+            return None
+        promotion = state.metadata.promotion
+        is_target = promotion is not None and promotion.to == str(server)
+        if is_target and status.upstream is not None and not looks_errant(state, status):
+            return poll.ip  # polled as a replica, which may not have had the whole log yet
+        has_history = state.metadata.settings.accept_missing or not poll.lost_gtids
+        return poll.ip if has_history and status.identity.key == source_identity(state) else None
 
     def observe_again(
         self, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer
@@ -231,7 +259,11 @@ class Topology:
         try:
             yield
         finally:
-            self._changed_at[endpoint] = time.monotonic()
+            self._outdate(endpoint)
+
+    def _outdate(self, endpoint: Address) -> None:
+        self._changed_at[endpoint] = time.monotonic()
+        self.poll_now(endpoint)
 
     @contextlib.contextmanager
     def connect_for_changes(self, endpoint: Address) -> Iterator[ManagedServer]:
@@ -263,6 +295,14 @@ class Topology:
             return (values(metadata) if callable(values) else values) | ended
 
         self._ingest.metadata.commit(leader_term, change, "the state of the source")
+
+    def withdraw_route(self, leader_term: LeaderTerm, source: Address) -> None:
+        """Route no applications to the source's address until a later poll has identified the source there."""
+        routed, away = Writable(str(source)), Metadata.writable.to(Writable("", away=str(source)))
+        if self.metadata.writable in (None, routed):
+            logger.warning("the source is not at %s: no applications are routed there until it is back", source)
+            self._outdate(source)
+            self.record(leader_term, lambda old: away if old.writable in (None, routed) else {})
 
     def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: PolledServer) -> None:
         """Record whether a server starts fenced. Call it before changing the access mode, which hides it on MariaDB."""

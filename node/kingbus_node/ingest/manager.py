@@ -317,7 +317,7 @@ class IngestManager:
         reading, is_leader, metadata = self._reading, self._thread.term is not None, self._log.state.metadata
         endpoint = first_endpoint(self._config, metadata)
         if reading is None:
-            return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
+            return SourceStatus(SourceState.STOPPED, endpoint, commits=self._monitor.progress(endpoint))
         status, totals = reading.poll.with_findings(reading.reader.status()), reading.before
         if not is_leader:
             status = replace(status, endpoint=endpoint)
@@ -329,7 +329,7 @@ class IngestManager:
             reconnects=max(0, totals.connections + status.connections - 1),
             acks=totals.acks + status.acks,
             warnings=_current_warnings(status, metadata),
-            commit_wait_seconds=self._monitor.waiting_seconds,
+            commits=self._monitor.progress(status.endpoint),
         )
 
     def count_other_replicas(self) -> int:
@@ -348,20 +348,25 @@ class IngestManager:
             logger.info("source %s: cannot count its other semi-sync replicas: %s", endpoint, error)
             return 0
 
+    def _on_file(self) -> None:
+        self._poll_now()
+        self._monitor.look_again()
+
     def _poll_now(self) -> None:
         if (reading := self._reading) is not None:
             reading.poll.poll_now()
 
     def _source_to_monitor(self) -> Target | None:
         """Return how to reach the source, if this node is to watch it for waiting commits.
-        The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
+        The leader does. Without a quorum there is none, so every node watches a source that uses semi-sync.
         """
         if self._thread.term is None and self._cluster.has_quorum_contact:
             return None
         metadata, status = self._log.state.metadata, self.status()
         if status.semi_sync or status.source_has_semi_sync:
             self._saw_semi_sync = True
-        if not self._saw_semi_sync and not metadata.semi_sync and not metadata.other_acknowledgers:
+        has_semi_sync = self._saw_semi_sync or metadata.semi_sync or metadata.other_acknowledgers
+        if not has_semi_sync and status.state is not SourceState.CONNECTED:
             return None
         settings = effective_settings(self._config, metadata).model_copy(update={"endpoints": (status.endpoint,)})
         return Target(settings, status.identity if status.state is SourceState.CONNECTED else None)
@@ -412,7 +417,7 @@ class IngestManager:
         settings = effective_settings(config, metadata)
         identity = ReplicaIdentity(settings.server_id, uuid, port=config.serve.listen.port)
         propose = partial(self.metadata.update, leader_term)
-        poll = SourcePoll(settings, identity, self._log, propose, self._marks)
+        poll = SourcePoll(settings, identity, self._log, propose, self._marks, self._monitor.progress)
         reader = SourceReader(
             settings,
             self._log,
@@ -422,7 +427,7 @@ class IngestManager:
             switch=switch,
             lend=None if self._lend is None else partial(self._lend, leader_term),
             on_ack=self._on_ack,
-            on_file=poll.poll_now,
+            on_file=self._on_file,
             check_members=self._check_members,
             all_marked=self._marks.all_marked,
         )

@@ -29,6 +29,7 @@ from kingbus_node.ingest.address_watch import AddressDecision, AddressWatch, Sig
 from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
+from kingbus_node.source.commit_progress import CommitProgress, WaitsFor
 from kingbus_node.source.other_replicas import log_not_acknowledging, may_stop_acknowledging
 from kingbus_node.source.reader import HEARTBEAT, SourceReader
 from kingbus_node.source.refusals import login_advice
@@ -38,6 +39,7 @@ from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.store.state import LogState
+from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
 
@@ -93,6 +95,7 @@ class SourcePoll:
         log: ReadableLog,
         propose: Callable[[Change, float], object],
         marks: DumpMarks,
+        commits: Callable[[Address], CommitProgress | None],
     ) -> None:
         """`propose` is `MetadataWriter.update` for the current term."""
         self._settings = settings
@@ -100,6 +103,7 @@ class SourcePoll:
         self._log = log
         self._propose = propose
         self._marks = marks
+        self._commits = commits
         self._due = threading.Event()
         self._interrupter = Interrupter()
         self._detector = ChangeDetector()
@@ -199,6 +203,8 @@ class SourcePoll:
                 logger.warning("source %s: connecting again, because it has left its group", current.endpoint)
                 reader.reconnect()
                 return INTERVAL
+            if (commits := self._commits(current.endpoint)) is not None and commits.stall is WaitsFor.DISK:
+                return INTERVAL  # each question about its binlog would leave a session hanging
             semi_sync = _semi_sync(connection, info)
             missing = 0 if at_login.semi_sync else max(0, semi_sync.needed - semi_sync.clients)
             self._findings = _Findings(

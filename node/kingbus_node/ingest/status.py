@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from kingbus_node.dbserver.facts.binlog_retention import BinlogRetention, Expiry
+from kingbus_node.source.commit_progress import CommitProgress, WaitsFor
 from kingbus_node.source.missing import MissingTransactions
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
@@ -57,6 +58,8 @@ class Source:
     acknowledgers_missing: int = 0
     retention: SourceRetention | None = None
     missing_transactions: MissingTransactions | None = None
+    commits_wait_for: WaitsFor | None = None
+    commit_stall_seconds: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +98,8 @@ def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> So
     others = state.metadata.other_acknowledgers if is_allowed and not status.semi_sync else 0
     wanted = state.metadata.semi_sync and is_allowed and not others
     connected = status.state is SourceState.CONNECTED
+    commits = status.commits or CommitProgress()
+    ack_seconds = commits.seconds if commits.waits_for is WaitsFor.ACKNOWLEDGEMENT else 0.0
     return Source(
         endpoint=str(status.endpoint),
         state=_source_state(status, state, is_leader=is_leader),
@@ -108,7 +113,9 @@ def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> So
         missing=status.missing if is_leader else None,
         waits=status.source_waits if status.semi_sync else not (wanted and connected),
         clock_ahead=None if status.clock is None or not is_leader else round(time.time() - status.clock, 3),
-        commit_wait_seconds=status.commit_wait_seconds,
+        commit_wait_seconds=None if status.commits is None else ack_seconds,
+        commits_wait_for=commits.stall,
+        commit_stall_seconds=None if status.commits is None else commits.seconds if commits.stall else 0.0,
         warnings=row_logging_warnings(stored_variables(state.metadata)) + status.group_warnings,
         doubt=status.doubt if is_leader else None,
         other_acknowledgers=others,

@@ -587,6 +587,7 @@ class Leadership:
             if m.role is MemberRole.VOTER
             and own is not None
             and m.priority > own.priority
+            and m.address not in raft.settings.not_preferred
             and self.counts(m.address)
             and not (p := self.progress[m.address]).full
             and not self._is_unresponsive(p)

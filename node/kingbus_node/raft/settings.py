@@ -16,6 +16,7 @@ class Settings:
         that arrive during one sync
     :param priority_timeouts: the number of election timeouts for which a voter of higher priority must keep up before
         leadership is transferred to it
+    :param not_preferred: the addresses of voters to which their priority brings no transfer
     """
 
     election_timeout: float = 1.0
@@ -23,6 +24,7 @@ class Settings:
     append_bytes: int = 1 << 20
     window_bytes: int = 32 << 20
     priority_timeouts: int = 5
+    not_preferred: frozenset[str] = frozenset()
 
     @property
     def heartbeat_interval(self) -> float:

@@ -1,7 +1,6 @@
-"""Detects commits that hang on the source because they wait for a semi-sync acknowledgement.
+"""Samples the source's commits for `commit_progress`, without writing to it.
 
-The binlog stream cannot show this: commits hang mostly when there is no stream. So the monitor polls the source's
-status variables over a connection of its own, with the replication account.
+The binlog stream cannot tell a source whose commits hang from an idle one. So the monitor has a connection of its own.
 """
 
 from __future__ import annotations
@@ -14,20 +13,28 @@ from typing import Final, NamedTuple
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
-from kingbus_node.dbserver.dialect import new_variable
-from kingbus_node.dbserver.errors import Refused, ServerError
-from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
-from kingbus_node.dbserver.facts.variables import read_status, read_variable
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.facts.commits import (
+    WaitingSessions,
+    read_binlog_bytes,
+    read_commit_counters,
+    read_waiting_sessions,
+)
+from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.dbserver.same_server import check_identity
+from kingbus_node.source.commit_progress import CommitProgress, ProgressTracker, Sample, WaitsFor
+from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
 
-STALLED_AFTER: Final = 3.0
-"""Seconds without an acknowledgement after which waiting commits are reported. A leader change takes less."""
 _INTERVAL: Final = 1.0
 _AFTER_REFUSAL: Final = 30.0  # failed logins can lock an account
 _TIMEOUT: Final = 3.0
-_STATUS: Final = ("threads_connected", *(SEMI_SYNC + name for name in ("wait_sessions", "yes_tx", "no_tx", "clients")))
+_FORGET_AFTER: Final = 5.0  # seconds without a sample; one that is lost does not end a wait
+_BINLOG_TIMEOUT: Final = 3600.0  # a statement that is given up keeps its session until the disk works again
 
 
 class Target(NamedTuple):
@@ -37,8 +44,15 @@ class Target(NamedTuple):
     identity: str | None
 
 
+class _Result(NamedTuple):
+    endpoint: Address
+    progress: CommitProgress
+    time: float
+    awaits_binlog: bool = False  # see `_await_binlog`
+
+
 class CommitMonitor:
-    """A thread that measures how long commits on the source wait for semi-sync. Call `start` and `stop` once each."""
+    """A thread that watches the source's commits. Call `start` and `stop` once each."""
 
     def __init__(self, target: Callable[[], Target | None], on_replicas: Callable[[], None]) -> None:
         """`target` returns the server to poll now, or None for no polling.
@@ -50,11 +64,11 @@ class CommitMonitor:
         self._replicas: int | None = None
         self._interrupter = Interrupter()
         self._connection: ServerConnection | None = None
-        self._finished: tuple[int, int] | None = None  # the source's commit counters when a commit was last waiting
-        self._since = 0.0
+        self._sees_sessions = self._sees_binlog = self._sees_bytes = False  # with the account's privileges
+        self._tracker = ProgressTracker()
+        self._result: _Result | None = None
+        self._refused: tuple[Target | None, float] = None, 0.0  # and until when it is left alone
         self._thread = threading.Thread(target=self._run, name="commit-monitor", daemon=True)
-        self.waiting_seconds: float | None = None
-        """How long commits have waited without any of them finishing. 0: none waits. None: unknown."""
 
     def start(self) -> None:
         self._thread.start()
@@ -63,56 +77,87 @@ class CommitMonitor:
         """Stop polling. Does not wait for a source that hangs."""
         self._interrupter.stop()
 
+    def look_again(self) -> None:
+        """Give up a question that hangs: the reader has begun a dump or a file, perhaps on another server."""
+        if (result := self._result) is not None and result.awaits_binlog:
+            self._interrupter.interrupt()
+
+    def progress(self, source: Address) -> CommitProgress | None:
+        """Return the state of the commits on `source`, or None if it is not known."""
+        result = self._result
+        if result is None or result.endpoint != source:
+            return None
+        age = time.monotonic() - result.time
+        if result.awaits_binlog and age > _INTERVAL:
+            return CommitProgress(WaitsFor.DISK, round(age, 1))
+        return result.progress if age < _FORGET_AFTER else None
+
     def _run(self) -> None:
         while not self._interrupter.stopped.is_set():
-            pause = _INTERVAL
+            target, (refused, until) = None, self._refused
             try:
                 target = self._target()
-                if target is None:
-                    self._reset()
+                if target is None or (target == refused and time.monotonic() < until):
+                    self._disconnect()
+                    self._result = None
                 else:
-                    self._poll(*target)
+                    self._poll(target)
             except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
                 logger.debug("cannot check whether commits are waiting on the source: %s", error)
-                self._reset()
-                pause = _AFTER_REFUSAL if isinstance(error, Refused) and error.code else _INTERVAL
-            self._interrupter.stopped.wait(pause)
-        self._reset()
+                self._disconnect()
+                if isinstance(error, Refused) and error.code:
+                    self._refused = target, time.monotonic() + _AFTER_REFUSAL
+            self._interrupter.stopped.wait(_INTERVAL)
+        self._disconnect()
 
-    def _poll(self, settings: SourceSettings, identity: str | None) -> None:
+    def _poll(self, target: Target) -> None:
+        server = self._connect(*target)
+        if (counters := read_commit_counters(server)) is None:
+            self._refused = target, time.monotonic() + _AFTER_REFUSAL
+            return
+        if counters.semi_sync_replicas != self._replicas:
+            self._replicas = counters.semi_sync_replicas
+            self._on_replicas()
+        if self.progress(server.endpoint) is None:
+            self._tracker = ProgressTracker()
+        is_quiet = not self._tracker.has_moved(counters) and not counters.awaiting_ack
+        sessions = read_waiting_sessions(server, counters) if is_quiet and self._sees_sessions else WaitingSessions()
+        written = read_binlog_bytes(server) if self._sees_bytes else None
+        self._sees_bytes = written is not None
+        sample = Sample(time.monotonic(), counters, sessions, written or counters.data_bytes)
+        self._result = result = _Result(server.endpoint, self._tracker.observe(sample), sample.time)
+        if counters.connections > int(read_variable(server, "max_connections") or 0):
+            self._disconnect()  # this may be the one connection that is reserved for administrators
+        elif is_quiet and self._sees_binlog and not self._sees_sessions and result.progress.waits_for is None:
+            self._await_binlog(server, result)
+
+    def _await_binlog(self, server: ServerConnection, result: _Result) -> None:
+        """Ask for the binlog's end, which hangs while a commit cannot be written. Without PROCESS, nothing else shows
+        a full disk.
+        """
+        self._result = result._replace(awaits_binlog=True)
+        server.set_timeout(_BINLOG_TIMEOUT)
+        try:
+            read_binlog_status(server)
+        except (QueryError, Refused):
+            self._sees_binlog = False
+        finally:
+            self._result = result
+            server.set_timeout(_TIMEOUT)
+
+    def _connect(self, settings: SourceSettings, identity: str | None) -> ServerConnection:
         endpoint = settings.endpoints[0]
         if self._connection is None or self._connection.endpoint != endpoint or identity not in (None, self._identity):
             self._disconnect()
             self._connection = ServerConnection.open(
-                endpoint, settings, self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
+                endpoint, admin_settings(settings), self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
             )
             self._connection.set_timeout(_TIMEOUT)
             if identity is not None:
                 check_identity(self._connection, identity)
-            self._identity = identity
-        status = {new_variable(name): int(value or 0) for name, value in read_status(self._connection, _STATUS).items()}
-        if "threads_connected" not in status:
-            raise ServerError("the source reports no status variables")
-        if (replicas := status.get("rpl_semi_sync_source_clients")) != self._replicas:
-            self._replicas = replicas
-            self._on_replicas()
-        if not status.get("rpl_semi_sync_source_wait_sessions"):
-            self._record(None)
-            return
-        self._record((status["rpl_semi_sync_source_yes_tx"], status["rpl_semi_sync_source_no_tx"]))
-        limit = int(read_variable(self._connection, "max_connections") or 0)
-        if status["threads_connected"] > limit:
-            self._disconnect()  # the one connection reserved for administrators is needed to end the wait
-
-    def _record(self, finished: tuple[int, int] | None) -> None:
-        now = time.monotonic()
-        if finished is None or finished != self._finished:
-            self._finished, self._since = finished, now
-        self.waiting_seconds = round(now - self._since, 1)
-
-    def _reset(self) -> None:
-        self._disconnect()
-        self.waiting_seconds = self._finished = None
+            self._identity, self._sees_binlog = identity, True
+            self._sees_sessions = self._sees_bytes = read_grants(self._connection).has("PROCESS")
+        return self._connection
 
     def _disconnect(self) -> None:
         if self._connection is not None:

@@ -188,7 +188,11 @@ class SourceReader:
             return True
         except Refused as error:
             advice = _advice(error, endpoint, by_position=self._connector.by_position)
-            advice += login_advice(error, endpoint, has_logged_in=self._context.log.state.file is not None)
+            has_logged_in, has_failover = (
+                self._context.log.state.file is not None,
+                self._settings.failover.mode != "off",
+            )
+            advice += login_advice(error, endpoint, has_logged_in=has_logged_in, has_failover=has_failover)
             dumps = ExtraDumps(endpoint, self._settings, self._context.interrupter)
             lacked = self._missing.find(error, self.tracker.info, dumps)
             self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, error.cause, lacked)

@@ -97,11 +97,17 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Server
     return Refused(f"the source cannot send its binlog: {error}", code=error.code)
 
 
-def login_advice(error: Exception, endpoint: Address, *, has_logged_in: bool) -> str:
+def login_advice(error: Exception, endpoint: Address, *, has_logged_in: bool, has_failover: bool = False) -> str:
     """Return the advice to append to an error, if it is a refused login. `has_logged_in`: the cluster has had a source.
 
     A server does not tell a missing account from a wrong password, nor who it is before the login.
     """
+    is_unknown = isinstance(error, UnknownKeyError) or (isinstance(error, LoginRefused) and error.code in UNKNOWN_LOGIN)
+    if is_unknown and has_logged_in and has_failover:  # only a promotion changes the source
+        return (
+            ". If another server has this address now, as after the loss of a volume, the source is down: run "
+            "`kingbus source promote`. Otherwise restore the cluster's account or the server's key"
+        )
     prepare = f"run `kingbus source prepare {endpoint} --to DIR` with the directory of the cluster's files"
     if isinstance(error, UnknownKeyError):
         return (

@@ -14,6 +14,7 @@ from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.facts.binlog_retention import BinlogRetention
 from kingbus_node.source.batch import Batcher
 from kingbus_node.source.checks import SourceInfo
+from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.entry_builder import IngestCounters
 from kingbus_node.source.missing import MissingTransactions
 from kingbus_node.util.addresses import Address
@@ -65,7 +66,8 @@ class SourceStatus:
     acks: int = 0
     source_waits: bool = True
     """Whether the source requests acknowledgements. False once transactions have come without any for a while."""
-    commit_wait_seconds: float | None = None
+    commits: CommitProgress | None = None  # None if unknown
+    is_silent: bool = False  # the source has missed two heartbeats, or has not answered a new reader for as long
     connections: int = 0  # how many dumps have reached a file. While connected, it identifies the current one
     quiet_seconds: float = 0.0  # since the dump began or brought a transaction
     doubt: str | None = None  # why a dump that is connected may not bring the source's transactions
@@ -73,6 +75,10 @@ class SourceStatus:
     acknowledgers_missing: int = 0  # how many more semi-sync replicas the source needs, if Kingbus is none of them
     retention: BinlogRetention | None = None  # as last read from the server `identity`
     missing_transactions: MissingTransactions | None = None
+
+    @property
+    def is_receiving(self) -> bool:
+        return self.state is SourceState.CONNECTED and not self.is_silent
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +124,8 @@ class StatusTracker:
         self._seen = (0, 0, 0)  # transactions, timestamp and ack_requests, as `record_progress` last saw them
         self.drained = False
         """Whether the last read found nothing more to receive."""
-        self.last_contact = self._started_at = self._last_event_at = self._last_commit_at = 0.0
+        self.last_contact = time.monotonic()
+        self._started_at = self._last_event_at = self._last_commit_at = 0.0
         self._async_since: float | None = None
 
     @property
@@ -237,6 +244,7 @@ class StatusTracker:
             reconnects=max(0, connections - 1),
             connections=connections,
             quiet_seconds=time.monotonic() - max(self._started_at, self._last_commit_at),
+            is_silent=time.monotonic() - self.last_contact > 2 * self._heartbeat,
             acks=counters.acks,
         )
 

@@ -132,6 +132,8 @@ class Writable:
     server: str
     # A switchover is making it read-only: load balancers still route to it, and a later leader knows who did that.
     closing: bool = field(default=False, metadata={"sparse": True})
+    # Its name while it has left its address. `server` is empty then, so that no release routes applications there.
+    away: str = field(default="", metadata={"sparse": True})
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,6 +223,21 @@ class Boot(NamedTuple):
     ignored: bool  # it ignored its persisted settings
 
 
+class SourceStarts(NamedTuple):
+    """The starts of a server since it became the source: see `failover.restarts`. In Unix seconds of its own clock."""
+
+    server: str
+    last: int
+    restarts: Sequence[int]
+
+
+class Probation(NamedTuple):
+    """The automatic failovers in a row that are not known to have helped: see `failover.faults`."""
+
+    failovers: int
+    seconds: int  # for which the source must work
+
+
 class StoredAccount(NamedTuple):
     """The address and account with which a server replicates from this cluster. The password is not stored."""
 
@@ -289,6 +306,7 @@ class Metadata(Mapping[str, Json]):
     # How many other semi-sync replicas were seen, if Kingbus leaves acknowledging to them: see `source.other_replicas`.
     other_acknowledgers: Key[int] = Key("other_acknowledgers", 0)
     marked_dumps: Key[bool] = Key("marked_dumps", False)  # no dump of an earlier release is left on the source
+    cut_off_nodes: Key[Sequence[str]] = Key("cut_off_nodes", ())  # gave up the leadership, as they did not reach it
     gtid_mode: Key[str] = Key("gtid_mode", GTIDS_ON)  # as the leader last read it
     # The first GTIDs after the log's last anonymous transaction: "" until one follows, None if it never had any.
     gtids_after_anonymous: Key[str | None] = Key("gtids_after_anonymous", None)
@@ -320,6 +338,8 @@ class Metadata(Mapping[str, Json]):
     # Candidates whose promotion has begun since a source was last made writable. If one of them is named as the source,
     # it must be made writable, whatever happened to its promotion.
     next_sources: Key[Sequence[str]] = Key("next_sources", ())
+    probation: Key[Probation] = Key("probation", Probation(0, 0))
+    source_starts: Key[SourceStarts | None] = Key("source_starts", None)
     event_scheduler: Key[bool] = Key("events", False)  # whether the source runs it. The next source will do the same
     disabled_events: Key[Sequence[str]] = Key("resting_events", ())  # they stay disabled on the next source
 

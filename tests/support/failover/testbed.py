@@ -14,6 +14,7 @@ from pathlib import Path
 import pymysql
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.facts.channels import PROBE_CHANNEL
 from kingbus_node.demo.dba import Dba, rejoin_arguments
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import Server
@@ -77,15 +78,30 @@ class FailoverEnv:
 
     @classmethod
     def start(
-        cls, pool, release, directory, *, servers=2, nodes=3, mode="manual", options=None, rejoin="", archive=None
+        cls,
+        pool,
+        release,
+        directory,
+        *,
+        servers=2,
+        nodes=3,
+        mode="manual",
+        options=None,
+        rejoin="",
+        archive=None,
+        failover=None,
+        launch=Server.start,
     ) -> FailoverEnv:
-        """Start everything and wait until the source is protected. `rejoin` and `archive` are the nodes' settings."""
+        """Start everything and wait until the source is protected. `rejoin`, `archive` and `failover` are the nodes'
+        settings. `launch` starts a server.
+        """
         options = {**START_FENCED[RELEASES[release].flavor], **(options or {})}
-        databases = [pool.server(release, options) for _ in range(servers)]
+        databases = [launch(pool.new_server(release, options)) for _ in range(servers)]
         proxies = [pool.proxy(server.port) for server in databases]
         databases[0].sql(*accounts(databases[0].binaries, rewinds=rejoin == "rewind"))
         proxied = ProxiedServer(proxies[0].port, databases[0].public_key)
         settings = failover_settings(directory, databases, [proxy.port for proxy in proxies], mode)
+        settings["failover"] |= failover or {}
         if rejoin:
             settings["failover"]["rejoin"] = rejoin
         cluster = pool.cluster(proxied, nodes, {"source": settings, **({"archive": archive} if archive else {})})
@@ -284,7 +300,7 @@ def supervised(server: Server) -> AbstractContextManager[None]:
 
 def channel(server: Server) -> dict[str, object]:
     """Return a replica's status, without the Source_, Replica_, Master_ or Slave_ that begins a column's name."""
-    (row,) = server.table("SHOW REPLICA STATUS")
+    (row,) = (row for row in server.table("SHOW REPLICA STATUS") if row.get("Channel_Name") != PROBE_CHANNEL)
     return {re.sub("^(Source|Replica|Master|Slave)_", "", name): value for name, value in row.items()}
 
 

@@ -20,6 +20,8 @@ class CuttingProxy:
         self.target_port = target_port
         self.admits = b""
         """Only clients whose first bytes contain this are let through."""
+        self.rejects = b""
+        """Clients that send this are cut."""
         self.received: list[bytearray] | None = None
         """If set to a list, it gets the bytes that each client sends."""
         self.connections = 0
@@ -107,7 +109,7 @@ class CuttingProxy:
             if self.received is not None:
                 received.extend(seen)
             passed = passed or self.admits in seen
-            return None if passed else -len(seen)
+            return None if passed and not (self.rejects and self.rejects in seen) else -len(seen)
 
         return inspect
 

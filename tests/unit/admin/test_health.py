@@ -18,6 +18,7 @@ from kingbus_node.failover.outlook import BEHIND, ServerHealth
 from kingbus_node.failover.protection import Protection, Reason
 from kingbus_node.ingest.status import Source, SourceRetention
 from kingbus_node.raft.errors import NO_SPACE
+from kingbus_node.source.commit_progress import WaitsFor
 
 THREE = [
     Member("node-1", "n1:7401", "leader", 42, True),
@@ -29,7 +30,7 @@ FOLLOWER = replace(
     HEALTHY, node="node-2", role="follower", source=Source(None, "stopped", None, False, None, None, None)
 )
 REFUSED = Source("db:3306", "refused", "it has purged what comes next", False, None, None, None)
-WAITING = replace(STATUS.source, commit_wait_seconds=4.0)
+WAITING = replace(STATUS.source, commit_wait_seconds=4.0, commits_wait_for=WaitsFor.ACKNOWLEDGEMENT)
 OTHER = ". If another server is the source now, run `kingbus source switch HOST:PORT`"
 FREE_SPACE = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
 CASES: list[tuple[Status, str, str]] = [

@@ -67,7 +67,8 @@ class Leader(Topology):
         )
         self.ingest = SimpleNamespace(status=lambda: self.reader, metadata=SimpleNamespace(commit=self._commit))
         super().__init__(LiveConfig(seen.config), SimpleNamespace(state=seen.state), self.cluster, self.ingest, list)
-        self._monitor = SimpleNamespace(polls=seen.polls)
+        self._monitor = SimpleNamespace(polls=seen.polls, poll_now=lambda _: None)
+        self.outage = seen.outage
 
     def connect(self, _endpoint):
         if self.connect_error is not None:

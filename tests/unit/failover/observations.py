@@ -18,6 +18,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.outage import Found, Outage
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
@@ -28,6 +29,7 @@ UUID1, UUID2, UUID3 = (f"3e11fa47-71ca-11e1-9e33-c80aa942956{number}" for number
 UPSTREAM = Upstream("n1", 3306, "repl", uuid="ours")
 READING = SourceStatus(SourceState.CONNECTED, DB1, semi_sync=True)
 RECONNECTING = SourceStatus(SourceState.CONNECTING, DB1, error="lost")
+GONE = Outage(DB1, 100, Found.NO_SERVER, is_confirmed=True, candidate_reaches=False)
 NODES = {Address("n3", 3306): True, Address("n1", 3306): True, Address("n2", 3306): False}
 PROTECTED = Metadata.protected.to([str(DB1)])
 FENCED, READ_ONLY, WRITABLE = Access(True, True), Access(False, True), Access(False, False)
@@ -51,6 +53,8 @@ MYSQL = PolledServer(
     mode_changed=False,
     starts_fenced=True,
     unproven_boot=None,
+    boot=1000,
+    uptime=5,
     scheduler_on=True,
     disabled_events=(),
     is_full=False,
@@ -86,7 +90,7 @@ def replica_status(count=10, **changes):
 
 def observation(polls=None, *, metadata=None, log=None, flavor=Flavor.MYSQL, mode="manual", **changes):
     """Return an observation whose source is DB1. A value of `polls` may be a bare status. `log`: the log's GTIDs."""
-    failover = {"mode": mode, "after": "100s", "candidates": [str(DB2)]}
+    failover = {"mode": mode, "after": "100s", "stalled_after": "300s", "candidates": [str(DB2)]}
     config = Config.model_validate({"source": {"endpoints": [str(DB1)], "user": "kingbus", "failover": failover}})
     if log is None:
         log = gtids(10) if flavor is Flavor.MYSQL else ""

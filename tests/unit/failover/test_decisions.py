@@ -10,6 +10,7 @@ from unit.failover.observations import (
     DB2,
     DB3,
     FENCED,
+    GONE,
     MARIADB,
     NO_SEMI_SYNC,
     PROTECTED,
@@ -35,17 +36,15 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.decisions import (
-    Obstacle,
     ReplicaAction,
     SourceAction,
     SourceDecision,
-    automatic_target,
     decide_replica,
     decide_source,
-    failover_obstacle,
     protected_servers,
     requested_target,
 )
+from kingbus_node.failover.faults import Obstacle, automatic_target, failover_obstacle
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, protection, server_health, warnings
 from kingbus_node.store.metadata import KnownSource, Metadata, Writable
@@ -158,7 +157,7 @@ def test_candidate_that_is_behind_can_be_promoted_and_protects_the_source():
 
 
 def test_only_candidate_is_promoted_however_far_behind_it_is():
-    seen = observation({DB1: DOWN, DB2: BEHIND}, metadata=PROTECTED, mode="automatic", reader=RECONNECTING)
+    seen = observation({DB1: DOWN, DB2: BEHIND}, metadata=PROTECTED, mode="automatic", reader=RECONNECTING, outage=GONE)
     assert (automatic_target(seen), requested_target(seen, None), requested_target(seen, DB2)) == (DB2, DB2, DB2)
 
 
@@ -174,13 +173,18 @@ def test_marked_server_is_not_promoted_but_stays_a_replica(mark):
 
 
 def test_candidate_that_is_not_behind_is_preferred():
-    seen = observation({DB1: DOWN, DB2: BEHIND, DB3: THIRD}, metadata=PROTECTED, reader=RECONNECTING)
+    seen = observation({DB1: DOWN, DB2: BEHIND, DB3: THIRD}, metadata=PROTECTED, reader=RECONNECTING, outage=GONE)
     assert (automatic_target(seen), requested_target(seen, None)) == (DB3, DB3)
 
 
 @pytest.mark.parametrize(("poll", "reader"), [(replace(DOWN, age=99), RECONNECTING), (DOWN, READING)])
 def test_no_automatic_failover_until_polls_and_reader_have_both_failed(poll, reader):
-    assert automatic_target(observation({DB1: poll, DB2: replica_status()}, metadata=PROTECTED, reader=reader)) is None
+    assert (
+        automatic_target(
+            observation({DB1: poll, DB2: replica_status()}, metadata=PROTECTED, reader=reader, outage=GONE)
+        )
+        is None
+    )
 
 
 def test_no_automatic_failover_from_an_unprotected_source():
@@ -214,5 +218,7 @@ def test_status_reports_as_blocked_what_the_leader_refuses(candidate, situation,
 
 
 def test_automatic_failover_waits_for_the_first_poll_of_a_candidate():
-    seen = observation({DB1: DOWN, DB2: LastPoll()}, metadata=PROTECTED, mode="automatic", reader=RECONNECTING)
+    seen = observation(
+        {DB1: DOWN, DB2: LastPoll()}, metadata=PROTECTED, mode="automatic", reader=RECONNECTING, outage=GONE
+    )
     assert (automatic_target(seen), next_failover(seen, None).state) == (None, "waiting")

@@ -26,7 +26,7 @@ def announced(request, poll=DEAD, *, is_switchover=False, was_reached=False, pro
         {former: poll}, source=former, metadata=Metadata.protected.to([str(former)] if protected else [])
     )
     return Metadata(Metadata.promotion.to(request)) | announce_failover(
-        seen, request, is_switchover=is_switchover, was_reached=was_reached
+        seen, request, None, is_switchover=is_switchover, was_reached=was_reached
     )
 
 

@@ -28,7 +28,7 @@ def test_retired_former_source_is_not_fenced(is_retired, changes):
     leader.server.status = status
     if is_retired:
         retire_candidates(leader)
-    TopologyReconciler(leader, leader.cluster, leader.ingest, None, None).reconcile_replicas(leader.term)
+    TopologyReconciler(leader, leader.ingest, None).reconcile_replicas(leader.term)
     assert leader.server.changes == changes
 
 

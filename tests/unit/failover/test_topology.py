@@ -9,6 +9,7 @@ from unit.failover.leader import Leader, member
 from unit.failover.observations import (
     DB1,
     DB2,
+    GONE,
     MYSQL,
     PROTECTED,
     READING,
@@ -21,6 +22,7 @@ from unit.failover.observations import (
 )
 
 from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.failover.automatic import AutomaticFailover
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.promotion import PromotionRunner
 from kingbus_node.failover.reconciler import TopologyReconciler
@@ -30,8 +32,8 @@ from kingbus_node.store.metadata import KnownSource, Metadata, Promotion
 from kingbus_node.util.errors import CommandRejected
 
 
-def reconciler(leader, promote=None):
-    return TopologyReconciler(leader, leader.cluster, leader.ingest, None, promote)
+def reconciler(leader):
+    return TopologyReconciler(leader, leader.ingest, None)
 
 
 def test_failed_change_of_one_server_keeps_source_status():
@@ -80,17 +82,11 @@ def test_replica_is_not_fenced_for_a_transaction_whose_commit_the_leader_has_yet
 @pytest.mark.parametrize("comes_back", [False, True])
 def test_no_automatic_failover_from_a_source_that_came_back_while_the_others_were_asked(comes_back):
     polls = {DB1: LastPoll(source_status(), "refused", age=100), DB2: replica_status()}
-    leader = Leader(polls, metadata=PROTECTED, mode="automatic", reader=RECONNECTING)
+    leader = Leader(
+        polls, metadata=PROTECTED, mode="automatic", reader=READING if comes_back else RECONNECTING, outage=GONE
+    )
     promotions = []
-    deciding = reconciler(leader, lambda _term, promotion: promotions.append(promotion.to))
-    deciding._ask_voters = lambda _: (None, False)
-
-    def reaches(_source):
-        leader.reader = READING if comes_back else RECONNECTING
-        return False
-
-    leader.server.reaches = reaches
-    deciding.fail_over_if_down(leader.term)
+    AutomaticFailover(leader, lambda _term, promotion: promotions.append(promotion.to)).check(leader.term)
     assert promotions == ([] if comes_back else [str(DB2)])
 
 

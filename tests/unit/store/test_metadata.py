@@ -64,6 +64,11 @@ STORED: list[tuple[str, str, Json]] = [
         "rejoins",
         {A: {"state": "failed", "promotion": 1, "time": 9, "reason": "r", "advice": "", "failures": 2}},
     ),
+    ("released_term", "released_term", 7),
+    ("cut_off_nodes", "cut_off_nodes", ["n1:7401"]),
+    ("probation", "probation", [1, 60]),
+    ("source_starts", "source_starts", [A, 9, [5, 9]]),
+    ("writable", "opened", {"server": "", "away": A}),
     ("saved_errant", "saved_errant", [SAVED | {"bytes": 300, "archive": None, "nodes": ["n1"], "dismissed": False}]),
 ]
 

@@ -52,7 +52,7 @@ def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) 
     dialect = server.dialect
     refuse_member(read_group(server))  # it may have joined since the login
     variables = read_variables(server, (*_POLLED_VARIABLES, *dialect.required_for_failover))
-    status = read_status(server, ("threads_connected", *SEMI_SYNC_STATUS))
+    status = read_status(server, ("threads_connected", "uptime", *SEMI_SYNC_STATUS))
     access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
     mode_changed, starts_fenced = _startup_state(server, variables, access)
@@ -66,6 +66,7 @@ def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) 
     disabled_events = _disabled_events(server)
     # Read the GTIDs after the other state, so that they include every commit made before the semi-sync state was read.
     gtids = read_gtids(server)
+    boot = _read_boot(server)
     return PolledServer(
         dialect=dialect,
         identity=ServerIdentity.of(variables),
@@ -84,7 +85,9 @@ def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) 
         binlog_filters=(),
         backup="" if upstream is None else _describe_backup(server),
         stopping="" if upstream is None else describe_running_stop(server, cluster),
-        unproven_boot=_unproven_boot(server),
+        unproven_boot=boot if _may_ignore_files(server) else None,
+        boot=boot,
+        uptime=int(status["uptime"]),
         is_drained=is_drained(variables),
         is_held=is_held_by_command(server),
         unfinished=has_unfinished_work(server),
@@ -154,11 +157,16 @@ def _startup_state(server: Queries, variables: Variables, access: Access) -> tup
     return False, access.is_fenced and access.is_read_only
 
 
-def _unproven_boot(server: Queries) -> int | None:
+def _read_boot(server: Queries) -> int:
+    query = BOOT_TIME.replace("performance_schema", "information_schema") if server.dialect.is_mariadb else BOOT_TIME
+    return int(server.required_value(query))
+
+
+def _may_ignore_files(server: Queries) -> bool:
     if not server.dialect.has_set_persist:
-        return None
+        return False
     from_files = server.required_value(
         "SELECT COUNT(*) FROM performance_schema.variables_info "
         "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE', 'DYNAMIC')"
     )
-    return int(server.required_value(BOOT_TIME)) if from_files == "0" else None
+    return from_files == "0"

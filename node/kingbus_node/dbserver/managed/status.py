@@ -46,6 +46,8 @@ class PolledServer:
     """Start time (Unix seconds) of a MySQL server that shows no sign of reading option files. With ``--no-defaults`` it
     would ignore ``SET PERSIST``, and that cannot be distinguished from an empty my.cnf.
     """
+    boot: int  # when it started, in Unix seconds of its own clock
+    uptime: int  # seconds
     scheduler_on: bool  # the event scheduler is on
     disabled_events: tuple[str, ...] | None  # the scheduled events that are not enabled; None if they cannot be listed
     is_full: bool  # it has reached max_connections

@@ -1,0 +1,62 @@
+"""Starts the automatic failovers that `failover.faults` decides on, and notices when one has helped."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Final
+
+from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.faults import automatic_target, source_fault
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.topology import Topology
+from kingbus_node.store.metadata import Metadata, Probation, Promotion
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+
+logger = logging.getLogger(__name__)
+
+_RETRY_AFTER: Final = 15.0
+"""Seconds between two attempts to replace a source that may be taking writes, which each attempt interrupts."""
+
+
+class AutomaticFailover:
+    """One thread calls `check` in a loop, and `reset` when it stops."""
+
+    def __init__(self, topology: Topology, request_promotion: Callable[[LeaderTerm, Promotion], object]) -> None:
+        self._topology = topology
+        self._request_promotion = request_promotion
+        self.reset()
+
+    def reset(self) -> None:
+        self.refusal: str | None = None  # why the last check started no failover that was due
+        self._retry_at: dict[Address, float] = {}
+        self._working: tuple[float, int] | None = None  # since when, and the reader's count of transactions then
+
+    def check(self, leader_term: LeaderTerm) -> None:
+        """Request a failover if one is due. Raises CommandRejected if there can be none."""
+        seen = self._topology.observe()
+        self._follow_probation(leader_term, seen)
+        try:
+            target = automatic_target(seen)
+        except CommandRejected as error:
+            self.refusal = str(error)
+            raise
+        self.refusal = None
+        if target is None or (fault := source_fault(seen)) is None:
+            return
+        if fault.kind.may_recur and time.monotonic() < self._retry_at.get(seen.source, 0.0):
+            return
+        self._retry_at = {seen.source: time.monotonic() + _RETRY_AFTER}
+        logger.warning("%s: starting automatic failover to %s", fault.text, target)
+        self._request_promotion(leader_term, Promotion(0, str(target), str(seen.source), automatic=True))
+
+    def _follow_probation(self, leader_term: LeaderTerm, seen: Observation) -> None:
+        probation, reader = seen.metadata.probation, seen.reader
+        if not probation.failovers or not reader.is_receiving or source_fault(seen) is not None:
+            self._working = None
+            return
+        since, transactions = self._working = self._working or (time.monotonic(), reader.transactions)
+        if time.monotonic() - since >= probation.seconds and reader.transactions > transactions:
+            self._topology.record(leader_term, Metadata.probation.to(Probation(0, 0)))

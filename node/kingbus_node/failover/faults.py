@@ -1,0 +1,175 @@
+"""Pure functions that judge the source from one `Observation`: what is wrong, and whether Kingbus replaces it.
+
+Replacing a protected source loses no commit, whatever state it is in. So the delays and the second opinions here only
+avoid needless failovers.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.outage import Found
+from kingbus_node.failover.protection import why_no_failover
+from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
+from kingbus_node.store.metadata import Changes, Metadata, Probation
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+
+MAX_FUTILE_FAILOVERS: Final = 2
+_PROBATION: Final = 60  # seconds
+
+
+class Kind(Enum):
+    DOWN = auto()
+    REPLACED = auto()  # another server has its address
+    CUT_OFF = auto()  # it may be running, but no node can read from it
+    STALLED = auto()  # by its disk
+    CRASHING = auto()
+
+    @property
+    def may_recur(self) -> bool:
+        """Whether the cause may be in the workload or the network, and so hit the next source too."""
+        return self not in (Kind.DOWN, Kind.REPLACED)
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    kind: Kind
+    text: str
+    left: float  # seconds until an automatic failover is due
+
+
+def source_fault(seen: Observation) -> Fault | None:
+    """Return the fault for which the source is due to be replaced first, if it has any."""
+    if seen.poll(seen.source).run_by_others:
+        return None
+    faults = filter(None, (_unreachable(seen), _stalled(seen), _crashing(seen)))
+    if seen.metadata.settings.stopped:  # an administrator is at work
+        faults = filter(lambda fault: fault.kind is Kind.DOWN, faults)
+    return min(faults, key=lambda fault: max(0.0, fault.left), default=None)
+
+
+def _unreachable(seen: Observation) -> Fault | None:
+    source, outage, limits = seen.source, seen.outage, seen.config.source.failover
+    poll = seen.poll(source)
+    if seen.reader.is_receiving or not (poll.is_overdue or seen.why_not_source()):
+        return None
+    if outage is not None and outage.is_replaced:
+        text = seen.why_not_source() or f"the server at {source} refuses the login, and may be another one"
+        return Fault(Kind.REPLACED, text, limits.after - max(poll.age, outage.seconds))
+    if outage is not None and outage.may_be_running:
+        text = f"{source} answers, but the cluster has been cut off from it for {poll.age:.0f} s"
+        return Fault(Kind.CUT_OFF, text, max(limits.after, limits.stalled_after) - poll.age)
+    return Fault(Kind.DOWN, f"{source} has been unreachable for {poll.age:.0f} s", limits.after - poll.age)
+
+
+def _stalled(seen: Observation) -> Fault | None:
+    if (commits := seen.reader.commits) is None or not seen.is_stalled:
+        return None
+    text = f"commits on {seen.source} have waited for its disk for {commits.seconds:.0f} s"
+    return Fault(Kind.STALLED, text, seen.config.source.failover.stalled_after - commits.stuck_seconds)
+
+
+def _crashing(seen: Observation) -> Fault | None:
+    count = len(seen.recent_restarts())
+    return Fault(Kind.CRASHING, f"{seen.source} {describe_restarts(count)}", 0.0) if count >= CRASH_LOOP else None
+
+
+# The route
+
+
+def is_gone(seen: Observation) -> bool:
+    """Return whether the source has left its address, so that whatever answers there next must be identified first."""
+    outage = seen.outage
+    if outage is None or not seen.is_managed or seen.reader.is_receiving or not seen.poll(seen.source).failed:
+        return False
+    if outage.may_be_running or (seen.has_other_voter and not outage.is_confirmed):
+        return False
+    return outage.found is not Found.SILENCE or outage.candidate_reaches is False or probing_candidate(seen) is None
+
+
+def probing_candidate(seen: Observation) -> Address | None:
+    """Return the candidate that is to try the source's address, if that can change a decision. MariaDB cannot try."""
+    if not seen.is_managed or seen.state.flavor is not Flavor.MYSQL or not seen.poll(seen.source).is_overdue:
+        return None
+    found = None if seen.outage is None else seen.outage.found
+    is_automatic = seen.config.source.failover.mode == "automatic"
+    if found is Found.SILENCE or (is_automatic and found in (None, Found.NO_SERVER)):
+        return min(seen.promotable(), key=seen.missing_count, default=None)
+    return None
+
+
+# Automatic failover
+
+
+class Obstacle(Enum):
+    """A reason why there can be no automatic failover."""
+
+    NEEDS_MYSQL = auto()
+    NO_GTIDS = auto()
+    SINGLE_NODE = auto()
+    UNPROTECTED = auto()
+    NO_CANDIDATE = auto()
+    FUTILE = auto()
+
+
+def failover_obstacle(seen: Observation) -> Obstacle | None:
+    """Return what rules out an automatic failover, as far as that is known without asking the nodes and the candidate.
+    The leader acts on this, and status reports it before the failover is due.
+    """
+    if seen.state.flavor is Flavor.MARIADB:  # its replicas cannot test whether they reach the source
+        return Obstacle.NEEDS_MYSQL
+    if why_no_failover(seen.state):
+        return Obstacle.NO_GTIDS
+    if not seen.has_other_voter:
+        return Obstacle.SINGLE_NODE
+    if not seen.is_protected or seen.state.flavor is None:
+        return Obstacle.UNPROTECTED
+    is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in seen.polls.values())
+    if seen.polls and is_known and not seen.promotable() and not seen.awaits_repointing():
+        return Obstacle.NO_CANDIDATE
+    fault = source_fault(seen)
+    is_futile = fault is not None and fault.kind.may_recur and seen.metadata.probation.failovers >= MAX_FUTILE_FAILOVERS
+    return Obstacle.FUTILE if is_futile else None
+
+
+def automatic_target(seen: Observation) -> Address | None:
+    """Return the candidate for an automatic failover: the one that has applied the most of the log. None if no failover
+    is due, or an answer or a candidate is still awaited. Raises CommandRejected if one is due, but there can be none.
+    """
+    if (fault := source_fault(seen)) is None or fault.left > 0:
+        return None
+    unconfirmed = f"{fault.text}, but no other node confirms that: not failing over"
+    if (obstacle := failover_obstacle(seen)) is not None:
+        promote = "run `kingbus source promote"
+        refusals = {
+            Obstacle.NEEDS_MYSQL: f"{fault.text}. Automatic failover needs MySQL: {promote}`",
+            Obstacle.NO_GTIDS: str(why_no_failover(seen.state)),
+            Obstacle.SINGLE_NODE: unconfirmed,
+            Obstacle.UNPROTECTED: f"{fault.text}, and was not protected: to fail over anyway, {promote} --accept-loss`",
+            Obstacle.NO_CANDIDATE: f"{fault.text}, and no candidate can be promoted",
+            Obstacle.FUTILE: f"{fault.text}, and the last failovers did not help: remove the cause, or {promote}`",
+        }
+        raise CommandRejected(refusals[obstacle])
+    if fault.kind in (Kind.DOWN, Kind.REPLACED, Kind.CUT_OFF):
+        if (outage := seen.outage) is None or (fault.kind is Kind.DOWN and outage.candidate_reaches is None):
+            return None
+        if not outage.is_confirmed and outage.found is not Found.SOURCE:  # which takes logins, but hangs otherwise
+            raise CommandRejected(unconfirmed)
+    ready = [at for at in seen.promotable() if not (fault.kind is Kind.CRASHING and seen.poll(at).is_behind)]
+    return min(ready, key=seen.missing_count, default=None)
+
+
+def probation_changes(seen: Observation, fault: Fault) -> Changes:
+    """Return the change that counts an automatic failover. It has helped once the next source has taken commits for a
+    minute, and for longer than a crash loop took.
+    """
+    if not fault.kind.may_recur:
+        return {}
+    restarts = seen.recent_restarts() or [0]
+    seconds = max(_PROBATION, restarts[-1] - restarts[0])
+    return Metadata.probation.to(Probation(seen.metadata.probation.failovers + 1, seconds))

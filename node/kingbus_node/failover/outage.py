@@ -1,0 +1,37 @@
+"""The answers of the nodes and a candidate about a source that the leader has lost. `failover.outage_watch` asks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from kingbus_node.util.addresses import Address
+
+
+class Found(Enum):
+    """The result of a new connection to the source's address."""
+
+    SOURCE = auto()
+    OTHER_SERVER = auto()  # or the same one without the log's transactions
+    UNKNOWN_LOGIN = auto()  # a server without the account, the key or the certificate. It does not say who it is
+    REFUSAL = auto()  # for another reason, such as a locked account or too many connections
+    NO_SERVER = auto()  # the connection fails at once
+    SILENCE = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    source: Address
+    seconds: float  # since the leader noticed it
+    found: Found  # by the leader
+    is_confirmed: bool = False  # another voter has tried too, and none has reached the source
+    candidate_reaches: bool | None = None  # None until a candidate has tried
+
+    @property
+    def is_replaced(self) -> bool:
+        return self.found in (Found.OTHER_SERVER, Found.UNKNOWN_LOGIN)
+
+    @property
+    def may_be_running(self) -> bool:
+        """Whether the source may still serve its clients, although the cluster cannot acknowledge their commits."""
+        return not self.is_replaced and (self.found in (Found.SOURCE, Found.REFUSAL) or bool(self.candidate_reaches))

@@ -1,0 +1,253 @@
+"""Finds out why the leader receives nothing from the source, in every failover mode.
+
+The leader, the other voters and a candidate all try the source's address at the same time, and long before a failover
+is due. If only other nodes reach the source, one of them becomes the leader. If the source is gone, its route is
+withdrawn before another server can answer there. The rest is left to `failover.faults`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from functools import partial
+from typing import Final, TypeVar
+
+from pymysql.constants import CR
+
+from kingbus_node.cluster import rpc
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.cluster.members import MemberStatus
+from kingbus_node.config.loader import ConfigError
+from kingbus_node.dbserver.client.auth_plugins import UnknownKeyError
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.same_server import read_key_like
+from kingbus_node.failover.faults import is_gone, probing_candidate
+from kingbus_node.failover.monitor import lost_gtids
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.outage import Found, Outage
+from kingbus_node.failover.topology import Topology
+from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.source.metadata import source_identity
+from kingbus_node.source.status import SourceState
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.wakeup import Wakeup
+
+logger = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+_REACH_RPC: Final = "reach"
+_INTERVAL: Final = 0.2
+_LOGIN_TIMEOUT: Final = 2.0
+_REACH_TIMEOUT: Final = 3.5  # nodes of earlier releases try for 3 s
+_ASK_AGAIN: Final = 1.0
+_ASK_AGAIN_SLOWLY: Final = 5.0  # failed logins can lock an account
+_TRANSFER_TIMEOUT: Final = 10.0
+_CLIENT_ERRORS: Final = range(CR.CR_ERROR_FIRST, 3000)  # all others come from a server
+
+
+class OutageWatch:
+    """Keeps `Topology.outage` up to date. It has its own thread, because a promotion can take long."""
+
+    def __init__(self, topology: Topology, cluster: Cluster, ingest: IngestManager) -> None:
+        self._topology = topology
+        self._cluster = cluster
+        self._ingest = ingest
+        self._recheck_at = 0.0
+        self._reset()
+        rpc.register(cluster, _REACH_RPC, self._handle_reach)
+
+    def _reset(self, source: Address | None = None) -> None:
+        self._source, self._since = source, time.monotonic()
+        self._ask_at = self._probe_at = 0.0
+        self._answers: tuple[Found, bool] | None = None  # `Outage.found` and `Outage.is_confirmed`
+        self._asking: Future[tuple[Found, bool]] | None = None
+        self._probe: Future[bool | None] | None = None
+        self._candidate_reaches: bool | None = None
+        self._topology.outage = None
+
+    @contextlib.contextmanager
+    def running(self, leader_term: LeaderTerm) -> Iterator[None]:
+        stopped = threading.Event()
+        thread = threading.Thread(target=self._run, args=(leader_term, stopped), name="outage-watch", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stopped.set()
+            thread.join()
+
+    def _run(self, leader_term: LeaderTerm, stopped: threading.Event) -> None:
+        while not stopped.wait(_INTERVAL):
+            try:
+                self._watch(leader_term)
+                self._recheck_nodes(leader_term)
+            except (ConsensusError, ConfigError) as error:
+                logger.debug("cannot act on the source's outage now: %s", error)
+            except Exception:
+                logger.exception("unexpected error while watching the source")
+        self._reset()
+
+    def _watch(self, leader_term: LeaderTerm) -> None:
+        if self._ingest.status().is_receiving or not _is_suspect(seen := self._topology.observe()):
+            self._reset()
+            return
+        if seen.source != self._source:
+            self._reset(seen.source)
+            self._topology.poll_now(seen.source)
+        self._ask_nodes(leader_term, seen)
+        self._ask_candidate(seen)
+        if self._answers is not None:
+            seconds = time.monotonic() - self._since
+            self._topology.outage = Outage(seen.source, seconds, *self._answers, self._candidate_reaches)
+            if is_gone(self._topology.observe()):
+                self._topology.withdraw_route(leader_term, seen.source)
+
+    def _ask_nodes(self, leader_term: LeaderTerm, seen: Observation) -> None:
+        """Start the next round of questions if it is due, and take the answers of one that has ended."""
+        if self._asking is None and time.monotonic() >= self._ask_at:
+            # Without failover, the reader tries several endpoints in turn.
+            endpoint = seen.source if seen.is_managed else seen.reader.endpoint
+            self._asking = _in_thread(partial(self._compare_nodes, leader_term, endpoint))
+        if (asking := self._asking) is not None and asking.done():
+            self._asking, self._ask_at = None, time.monotonic() + _ASK_AGAIN_SLOWLY
+            self._answers = found, is_confirmed = asking.result()
+            if seen.is_managed and not (is_confirmed and found in (Found.UNKNOWN_LOGIN, Found.REFUSAL)):
+                self._ask_at = time.monotonic() + _ASK_AGAIN
+
+    def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> tuple[Found, bool]:
+        """Return what this node finds, and whether the others confirm an outage. Hand over to one that has none."""
+        voters = [m for m in self._cluster.members() if m.role == "voter" and m.reachable and not m.leader]
+        asked = [(voter, _in_thread(partial(self._ask, voter, source))) for voter in voters]
+        found = self._look(source)
+        answers = [(voter, answer.result()) for voter, answer in asked]
+        reached = [voter for voter, answer in answers if answer]
+        # Look again: the source may have come back between this node's attempt and theirs.
+        if reached and found is not Found.SOURCE and (found := self._look(source)) is not Found.SOURCE:
+            self._hand_over(leader_term, source, max(reached, key=lambda voter: voter.priority))
+        return found, not reached and any(answer is False for _, answer in answers)
+
+    def _hand_over(self, leader_term: LeaderTerm, source: Address, voter: MemberStatus) -> None:
+        if self._ingest.status().is_receiving or self._topology.metadata.promotion is not None:
+            return
+        logger.warning("cannot reach %s, but node %s can: transferring the leadership there", source, voter.name)
+        own = self._cluster.address
+        self._topology.record(leader_term, lambda old: Metadata.cut_off_nodes.to(sorted({*old.cut_off_nodes, own})))
+        self._cluster.transfer(voter.name, time.monotonic() + _TRANSFER_TIMEOUT)
+
+    def _recheck_nodes(self, leader_term: LeaderTerm) -> None:
+        """Keep a node's priority from making it the leader again until it reaches the source."""
+        cut_off = frozenset(self._topology.metadata.cut_off_nodes)
+        self._cluster.ignore_priorities(cut_off)
+        if not cut_off or time.monotonic() < self._recheck_at or not (reader := self._ingest.status()).is_receiving:
+            return
+
+        def recheck() -> None:
+            members = (m for m in self._cluster.members() if m.address in cut_off and not m.leader)
+            back = cut_off - {member.address for member in members if not self._ask(member, reader.endpoint)}
+            self._topology.record(
+                leader_term, lambda old: Metadata.cut_off_nodes.to(sorted({*old.cut_off_nodes} - back))
+            )
+
+        self._recheck_at = time.monotonic() + _ASK_AGAIN_SLOWLY
+        _in_thread(recheck)
+
+    def _ask_candidate(self, seen: Observation) -> None:
+        """Let a candidate try until it fails once. An attempt can take seconds, for which a promotion would wait."""
+        if (probe := self._probe) is not None and probe.done():
+            self._probe, self._probe_at = None, time.monotonic() + _ASK_AGAIN
+            if (reaches := probe.result()) is not None:
+                self._candidate_reaches, self._probe_at = reaches, time.monotonic() + _ASK_AGAIN_SLOWLY
+        is_due = self._probe is None and self._candidate_reaches is not False and time.monotonic() >= self._probe_at
+        if is_due and (candidate := probing_candidate(seen)) is not None:
+            self._probe = _in_thread(partial(self._try_from, candidate, seen.source))
+
+    def _try_from(self, candidate: Address, source: Address) -> bool | None:
+        with self._topology.repoint_lock(candidate):
+            promotion = self._topology.metadata.promotion
+            if promotion is not None and promotion.to == str(candidate):
+                return None
+            try:
+                with self._topology.connect(candidate) as server:
+                    return server.reaches(source)
+            except ServerError as error:
+                logger.info("cannot ask %s whether it reaches %s: %s", candidate, source, error)
+                return None
+
+    def _ask(self, node: MemberStatus, source: Address) -> bool | None:
+        """Return whether a node reaches the source, or None if it does not say."""
+        try:
+            response = rpc.call(self._cluster, node, _REACH_RPC, str(source), _REACH_TIMEOUT)
+        except rpc.RpcError:
+            return None
+        return None if response is None else response is True
+
+    def _handle_reach(self, request: object) -> object:
+        """Tell the leader whether this node reaches the source: a bool, a refusal, or None for an unknown address."""
+        endpoint = next((at for at in self._topology.settings().servers if str(at) == request), None)
+        if endpoint is None:
+            return None
+        found = self._look(endpoint)
+        return "access is denied" if found in (Found.UNKNOWN_LOGIN, Found.REFUSAL) else found is Found.SOURCE
+
+    def _look(self, endpoint: Address) -> Found:
+        """Log in as the reader would."""
+        state, settings, started = self._topology.state, self._topology.settings(), time.monotonic()
+        try:
+            with (
+                contextlib.closing(Wakeup()) as wakeup,
+                contextlib.closing(ServerConnection.open(endpoint, settings, wakeup, None, _LOGIN_TIMEOUT)) as server,
+            ):
+                server.set_timeout(_LOGIN_TIMEOUT)
+                if (identity := source_identity(state)) and read_key_like(server, identity) != identity:
+                    return Found.OTHER_SERVER
+                has_history = self._topology.is_managed and not state.metadata.settings.accept_missing
+                has_lost = has_history and lost_gtids(read_gtids(server), state.executed)
+                return Found.OTHER_SERVER if has_lost else Found.SOURCE
+        except ServerError as error:
+            return _classify(error, has_timed_out=time.monotonic() - started >= _LOGIN_TIMEOUT)
+
+
+def _is_suspect(seen: Observation) -> bool:
+    """Return whether to look for a source that sends nothing. The reader may just be paused or reconnecting."""
+    reader, poll = seen.reader, seen.poll(seen.source)
+    if reader.is_receiving or poll.run_by_others:
+        return False
+    has_failed = reader.state is not SourceState.STOPPED and (reader.error is not None or reader.is_silent)
+    if not seen.is_managed:
+        return has_failed and seen.has_other_voter and reader.state is not SourceState.REFUSED
+    return has_failed or poll.is_overdue
+
+
+def _classify(error: ServerError, *, has_timed_out: bool) -> Found:
+    if isinstance(error, Refused):
+        is_unknown = isinstance(error, UnknownKeyError) or error.code in (*UNKNOWN_LOGIN, *_CLIENT_ERRORS)
+        return Found.UNKNOWN_LOGIN if is_unknown else Found.REFUSAL
+    if not isinstance(error, Disconnected) or (error.code and error.code not in _CLIENT_ERRORS):
+        return Found.REFUSAL
+    cause = error.__cause__
+    is_dns_down = isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_AGAIN
+    return Found.SILENCE if has_timed_out or is_dns_down else Found.NO_SERVER
+
+
+def _in_thread(work: Callable[[], _T]) -> Future[_T]:
+    """Run `work` in a daemon thread. That of an executor would delay the node's exit while a server hangs."""
+    future = Future[_T]()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 - `Future.result` raises it
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="outage-question", daemon=True).start()
+    return future

@@ -1,0 +1,39 @@
+/* Preloaded into a database server, this breaks its disk while a file exists in its working directory's parent:
+ * with disk-hung, every write and sync waits; with disk-full, no file can grow. See bad_disk.py. */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static int has_flag(const char *name) {
+    int saved = errno, found = access(name, F_OK) == 0;
+    errno = saved;
+    return found;
+}
+
+/* Wait while the disk hangs, and return whether it has room for `count` bytes at `offset` (-1: the current one). */
+static int admit(int fd, off_t offset, size_t count) {
+    struct stat file;
+    if (fd <= STDERR_FILENO || fstat(fd, &file) != 0 || !S_ISREG(file.st_mode)) return 1;
+    while (has_flag("../disk-hung")) usleep(20000);
+    if (count == 0 || !has_flag("../disk-full")) return 1;
+    if (offset < 0) offset = lseek(fd, 0, SEEK_CUR);
+    if (offset + (off_t)count <= file.st_size) return 1;
+    errno = ENOSPC;
+    return 0;
+}
+
+ssize_t write(int fd, const void *data, size_t count) {
+    return admit(fd, -1, count) ? syscall(SYS_write, fd, data, count) : -1;
+}
+
+ssize_t pwrite64(int fd, const void *data, size_t count, off64_t offset) {
+    return admit(fd, offset, count) ? syscall(SYS_pwrite64, fd, data, count, offset) : -1;
+}
+
+ssize_t pwrite(int fd, const void *data, size_t count, off_t offset) { return pwrite64(fd, data, count, offset); }
+
+int fsync(int fd) { return admit(fd, 0, 0) ? syscall(SYS_fsync, fd) : -1; }
+
+int fdatasync(int fd) { return admit(fd, 0, 0) ? syscall(SYS_fdatasync, fd) : -1; }

@@ -1,0 +1,27 @@
+"""Makes a real server's disk hang or fill up, without root: a preloaded library intercepts its writes. Needs cc."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+
+def with_breakable_disk(server):
+    """Start a server that is not running, so that `broken_disk` works on it."""
+    library = server.directory / "bad_disk.so"
+    server.directory.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True)
+    server.environment = {**server.environment, "LD_PRELOAD": str(library)}
+    return server.start()
+
+
+@contextmanager
+def broken_disk(server, how):
+    """`how` is "hung" or "full"."""
+    flag = server.directory / f"disk-{how}"
+    flag.touch()
+    try:
+        yield
+    finally:
+        flag.unlink()

@@ -1,0 +1,131 @@
+"""When the source counts as failed, loses its route, and is replaced."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from unit.failover.observations import (
+    DB1,
+    DB2,
+    FENCED,
+    NO_SEMI_SYNC,
+    PROTECTED,
+    READING,
+    RECONNECTING,
+    observation,
+    replica_status,
+    source_status,
+)
+
+from kingbus_node.failover.decisions import protected_servers
+from kingbus_node.failover.faults import automatic_target, is_gone, probation_changes, source_fault
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.outage import Found, Outage
+from kingbus_node.failover.outlook import next_failover, protection
+from kingbus_node.failover.restarts import start_changes
+from kingbus_node.source.commit_progress import CommitProgress, WaitsFor
+from kingbus_node.store.metadata import Metadata, Probation
+from kingbus_node.util.errors import CommandRejected
+
+
+def watched(source=None, metadata=PROTECTED, **changes):
+    polls = {DB1: source or source_status(), DB2: replica_status()}
+    return observation(polls, metadata=metadata, mode="automatic", **changes)
+
+
+def lost(found, *, seconds=100, confirmed=True, reaches=False, **changes):
+    """`after` is 100 s, and `stalled_after` 300 s."""
+    outage = Outage(DB1, seconds, found, confirmed, reaches)
+    return watched(
+        LastPoll(source_status(), "lost", age=seconds), **{"reader": RECONNECTING, "outage": outage, **changes}
+    )
+
+
+def stuck(seconds, **changes):
+    return watched(reader=replace(READING, commits=CommitProgress(WaitsFor.DISK, 1000, seconds)), **changes)
+
+
+def started(*boots, metadata=PROTECTED):
+    known = Metadata(metadata)
+    for boot in boots:
+        known |= start_changes(DB1, source_status(boot=boot), known)
+    return watched(source_status(boot=boots[-1]), known)
+
+
+@pytest.mark.parametrize(
+    ("seen", "is_withdrawn"),
+    [
+        (lost(Found.NO_SERVER, reaches=None), True),
+        (lost(Found.UNKNOWN_LOGIN, reaches=True), True),
+        (lost(Found.SILENCE), True),
+        (lost(Found.SILENCE, reaches=None), False),
+        (lost(Found.SILENCE, reaches=True), False),
+        (lost(Found.REFUSAL), False),
+        (lost(Found.SOURCE), False),
+        (lost(Found.NO_SERVER, confirmed=False), False),
+        (lost(Found.NO_SERVER, reader=READING), False),
+        (lost(Found.NO_SERVER, outage=None), False),
+    ],
+)
+def test_route_is_withdrawn_only_from_a_source_that_nobody_finds(seen, is_withdrawn):
+    assert is_gone(seen) is is_withdrawn
+
+
+@pytest.mark.parametrize(
+    ("before", "due"),
+    [
+        (lost(Found.SILENCE, seconds=99), lost(Found.SILENCE)),
+        (lost(Found.SILENCE, reaches=None), lost(Found.SILENCE, reader=replace(READING, is_silent=True))),
+        (lost(Found.UNKNOWN_LOGIN, seconds=99), lost(Found.UNKNOWN_LOGIN, reaches=True)),
+        (lost(Found.SILENCE, seconds=299, reaches=True), lost(Found.SILENCE, seconds=300, reaches=True)),
+        (lost(Found.REFUSAL, seconds=299), lost(Found.REFUSAL, seconds=300)),
+        (stuck(299), stuck(300)),
+        (started(0, 1000, 1100), started(0, 1000, 1100, 1200)),
+        (started(0, 1000, 1300, 1700), started(0, 1000, 1300, 1700, 1800)),
+    ],
+)
+def test_each_fault_has_its_delay(before, due):
+    assert (automatic_target(before), automatic_target(due)) == (None, DB2)
+
+
+def test_no_failover_on_the_word_of_the_leader_alone():
+    with pytest.raises(CommandRejected, match="no other node confirms"):
+        automatic_target(lost(Found.SILENCE, confirmed=False))
+
+
+def test_restarts_after_a_drain_are_no_crash_loop():
+    assert source_fault(started(0, 10, 20, 30, metadata=Metadata.drained.to([str(DB1)]))) is None
+
+
+def test_two_bad_servers_swap_roles_only_twice_but_a_dead_one_is_still_replaced():
+    metadata = PROTECTED
+    for _ in range(2):
+        seen = stuck(300, metadata=metadata)
+        assert automatic_target(seen) == DB2
+        metadata = metadata | probation_changes(seen, source_fault(seen))
+    with pytest.raises(CommandRejected, match="did not help"):
+        automatic_target(stuck(300, metadata=metadata))
+    assert next_failover(stuck(10, metadata=metadata), None).state == "blocked"
+    assert automatic_target(lost(Found.SILENCE, metadata=metadata)) == DB2
+
+
+def test_successor_of_a_crashing_source_must_outlast_its_crash_loop():
+    seen = started(0, 1000, 1200, 1400)
+    assert probation_changes(seen, source_fault(seen)) == Metadata.probation.to(Probation(1, 400))
+
+
+def test_replacing_a_stalled_source_that_was_not_protected_may_lose_commits():
+    assert stuck(10).possible_loss() is None
+    assert "may be lost" in stuck(10, metadata={}).possible_loss()
+
+
+@pytest.mark.parametrize(("was_opened", "protected"), [(False, [str(DB1)]), (True, [])])
+def test_restarted_source_stays_protected_while_it_is_fenced(was_opened, protected):
+    status = source_status(access=FENCED, semi_sync=NO_SEMI_SYNC, mode_changed=was_opened)
+    assert protected_servers(watched(status), status, has_lapsed=False) == protected
+
+
+def test_change_of_a_ready_candidate_does_not_interrupt_the_reported_protection():
+    seen = watched().with_poll(DB2, LastPoll(replica_status(), outdated=True))
+    assert (protection(seen.for_status(), []).state, seen.promotable()) == ("protected", [])
