@@ -327,10 +327,16 @@ tests:
       - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x300'}
       - {series: 'kingbus_source_commit_wait_seconds{job="orders", instance="a"}', values: '0x10 30+60x10'}
       - {series: 'kingbus_source_commit_wait_seconds{job="others", instance="a"}', values: '2x40'}
+      - {series: 'kingbus_source_commit_stall_seconds{job="orders", instance="a", cause="acknowledgement"}', values: '0x10 30+60x10'}
+      - {series: 'kingbus_source_commit_stall_seconds{job="full", instance="a", cause="disk"}', values: '0x10 30+60x10'}
+      - {series: 'kingbus_source_recent_restarts{job="others", instance="a"}', values: '2x40'}
+      - {series: 'kingbus_source_recent_restarts{job="crashing", instance="a"}', values: '3x40'}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 11m
         exp_samples:
+          - {labels: '{alertname="KingbusSourceCommitsStalled", job="full"}', value: 1}
+          - {labels: '{alertname="KingbusSourceCrashLooping", job="crashing"}', value: 1}
           - {labels: '{alertname="KingbusSourceCommitsWaiting", job="orders"}', value: 1}
 
   - name: the archive falls behind

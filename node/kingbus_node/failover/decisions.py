@@ -48,12 +48,15 @@ def decide_source(seen: Observation) -> SourceDecision:
         return SourceDecision(action, problem=f"{text}. It is fenced: run `kingbus source promote`")
     if status.is_drained:
         return SourceDecision()  # see `failover.drain`
+    away = Writable("", away=str(source))
     if status.access.mode is AccessMode.READ_WRITE:
+        if metadata.writable == away and seen.reader.state is not SourceState.CONNECTED:
+            return SourceDecision()  # the reader compares its binlog with the log: MariaDB's GTIDs prove no history
         is_lax = not status.semi_sync_enforced and seen.reader.state is SourceState.CONNECTED
         return SourceDecision(SourceAction.ENFORCE_SEMI_SYNC if is_lax else None, takes_writes=True)
     if status.upstream is not None and str(source) not in metadata.next_sources:
         return SourceDecision(problem=f"not making the source {source} writable, because it is configured as a replica")
-    was_open = metadata.writable in (Writable(str(source)), Writable("", away=str(source)))  # and not closing
+    was_open = metadata.writable in (Writable(str(source)), away)  # and not marked as closing by a switchover
     if was_open and status.mode_changed:
         text = f"{source} was fenced or made read-only outside Kingbus"
         return SourceDecision(problem=f"{text}: undo that, or restart it")

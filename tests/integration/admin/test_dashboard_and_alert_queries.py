@@ -34,6 +34,7 @@ FAILOVER_ALERTS = (
     "KingbusSourceUnprotected",
     "KingbusSourceFailedOver",
     "KingbusManagedServerDown",
+    "KingbusSourceCrashLooping",
     "KingbusErrantTransactions",
     "KingbusRewindRefused",
     "KingbusErrantTransactionsSaved",

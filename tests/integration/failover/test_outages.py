@@ -36,6 +36,12 @@ def wait_commits(ledger):
     wait_until(lambda: ledger.progress > before + 3, 90, "clients to write")
 
 
+def connected_clients(server):
+    return [
+        row for row in server.table("SHOW PROCESSLIST") if row["User"] == APPLICATION and row["Command"] != "Killed"
+    ]
+
+
 def failover_reason(stage):
     return stage.cluster.wait_leader().status()["last_failover"]["reason"]
 
@@ -62,10 +68,12 @@ def test_source_with_a_bad_disk_is_replaced_and_its_waiting_commits_fail(begin, 
                 stage.promote(other)
             assert stage.wait_source(other_than=source, timeout=120) is other
             wait_commits(ledger)
-        if how == "hung":  # a server tries a full disk again only after a minute
-            assert stage.rejoin(source).action in ("rewound", "rejoined")
+        wait_until(lambda: not connected_clients(source), 60, "the old source to be fenced")
+        wait_commits(ledger)
     assert ledger.lost_commits(other) == []
     assert "waited for its disk" in failover_reason(stage)
+    if how == "hung":  # a server tries a full disk again only after a minute
+        assert stage.rejoin(source).action in ("rewound", "rejoined")
 
 
 @pytest.mark.parametrize(

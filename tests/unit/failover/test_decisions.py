@@ -68,7 +68,7 @@ def test_source_is_not_fenced_for_commits_that_wait_for_their_acknowledgement():
     assert decide_source(observation({DB1: LastPoll(status, log_gtids=gtids(10))})).action is None
 
 
-@pytest.mark.parametrize(("mode", "action"), [(WRITABLE, SourceAction.FENCE), (FENCED, None)])
+@pytest.mark.parametrize(("mode", "action"), [(WRITABLE, SourceAction.FENCE), (FENCED, SourceAction.WITHDRAW_ROUTE)])
 def test_source_that_lacks_what_the_log_had_before_its_poll_is_fenced(mode, action):
     decision = decide_source(observation({DB1: LastPoll(source_status(8, access=mode), log_gtids=gtids(10))}))
     assert (decision.action, decision.takes_writes) == (action, False)

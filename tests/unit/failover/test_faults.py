@@ -18,14 +18,14 @@ from unit.failover.observations import (
     source_status,
 )
 
-from kingbus_node.failover.decisions import protected_servers
+from kingbus_node.failover.decisions import decide_source, protected_servers
 from kingbus_node.failover.faults import automatic_target, is_gone, probation_changes, source_fault
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import Found, Outage
 from kingbus_node.failover.outlook import next_failover, protection
 from kingbus_node.failover.restarts import start_changes
 from kingbus_node.source.commit_progress import CommitProgress, WaitsFor
-from kingbus_node.store.metadata import Metadata, Probation
+from kingbus_node.store.metadata import Metadata, Probation, Writable
 from kingbus_node.util.errors import CommandRejected
 
 
@@ -87,6 +87,12 @@ def test_route_is_withdrawn_only_from_a_source_that_nobody_finds(seen, is_withdr
 )
 def test_each_fault_has_its_delay(before, due):
     assert (automatic_target(before), automatic_target(due)) == (None, DB2)
+
+
+@pytest.mark.parametrize(("reader", "is_routed"), [(READING, True), (RECONNECTING, False)])
+def test_route_returns_only_once_the_reader_has_accepted_the_server(reader, is_routed):
+    away = Metadata.writable.to(Writable("", away=str(DB1)))
+    assert decide_source(watched(metadata=away, reader=reader)).takes_writes is is_routed
 
 
 def test_no_failover_on_the_word_of_the_leader_alone():
