@@ -29,7 +29,8 @@ _STATES: Final = {
     "--print",
     "printed",
     type=click.Choice(list(hooks.FILES)),
-    help="Print the shell script that drains a server at shutdown, or the snippet that runs it, and drain nothing.",
+    help="Print the shell script that drains a server at shutdown, the snippet that runs it, or the option file "
+    "for upgrades of Debian's mysql-server, and drain nothing.",
 )
 @click.option(
     "--wait",

@@ -1,4 +1,4 @@
-"""The shutdown hook, and the snippets that make systemd and Kubernetes run it."""
+"""The shutdown hook, the snippets that make systemd and Kubernetes run it, and the options for a package upgrade."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import textwrap
 from importlib import resources
 from typing import Final
 
-FILES: Final = {"hook": "hook.sh", "systemd": "systemd.conf", "kubernetes": "kubernetes.yaml"}
+FILES: Final = {"hook": "hook.sh", "systemd": "systemd.conf", "kubernetes": "kubernetes.yaml", "upgrade": "upgrade.cnf"}
 _SCRIPT: Final = "SCRIPT\n"
 _SCRIPT_INDENT: Final = " " * 20
 
