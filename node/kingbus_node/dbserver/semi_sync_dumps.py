@@ -13,7 +13,7 @@ from typing import Final
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dialect import quote
-from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.facts.sessions import read_binlog_readers
 
@@ -34,6 +34,21 @@ def mark_dump(connection: ServerConnection, group: str) -> str | None:
         logger.debug("source %s: cannot take a named lock: %s", connection.endpoint, error)
         return None
     return names[int(taken)] if taken else None
+
+
+def end_earlier_dumps(connection: ServerConnection, cluster_uuid: str) -> None:
+    """Kill the other sessions that hold one of this cluster's locks. Those of the same account need no privilege.
+
+    The dump of a leader whose host has gone silent would pass for a foreign reader. MySQL only asks it to end, which it
+    does not notice while it is blocked in a write, and MariaDB sees another server_id.
+    """
+    holders = ", ".join(f"NULLIF(IS_USED_LOCK({quote(name)}), CONNECTION_ID())" for name in _lock_names(cluster_uuid))
+    for holder in filter(None, connection.query(f"SELECT {holders}")[0]):
+        try:
+            connection.query(f"KILL {int(holder)}")
+            logger.info("source %s: killed session %s, an earlier dump of this cluster", connection.endpoint, holder)
+        except (QueryError, Refused) as error:  # usually it has just ended
+            logger.debug("source %s: cannot kill the earlier dump %s: %s", connection.endpoint, holder, error)
 
 
 def withdraw_semi_sync(connection: ServerConnection, lock: str | None) -> None:

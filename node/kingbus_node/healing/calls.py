@@ -22,6 +22,7 @@ class RewindTask:
     server: Address
     source: Address
     admin: SourceSettings  # the admin account's files, and which servers may get its password
+    tag: str  # for all its sessions; see `abandoned_sessions`
     server_id: int  # the cluster's, as replicas see it
     replicas: Mapping[str, int]  # see `ClusterView`
     filtered_users: frozenset[str]

@@ -19,6 +19,7 @@ from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.rejoin_decisions import RejoinAction, RejoinDecision, after_failure, decide_rejoin
 from kingbus_node.failover.topology import Topology
+from kingbus_node.healing.abandoned_sessions import AbandonedSessions
 from kingbus_node.healing.errant_files import without_expired
 from kingbus_node.healing.rewind_process import NodeServices, RewindProcess
 from kingbus_node.raft.errors import ConsensusError
@@ -36,14 +37,17 @@ class Healer:
 
     def __init__(self, topology: Topology, node: NodeServices) -> None:
         self._topology, self._node = topology, node
+        self._abandoned = AbandonedSessions(topology)
         self.thread = LeaderThread("healing", self._lead)
 
     def _lead(self, term: LeaderTerm) -> None:
         start_at = time.monotonic() + self._topology.config.raft.election_timeout  # see rule 2 in `failover.controller`
+        self._abandoned.search_again()
         while not self.thread.is_over(term):
             try:
                 self._track(term)
                 if time.monotonic() >= start_at:
+                    self._abandoned.end()
                     self._heal(term)
             except (ConsensusError, ConfigError) as error:
                 logger.debug("skipped a round of rejoining: %s", error)
@@ -101,6 +105,7 @@ class Healer:
                     rejoin_server(topology, term, endpoint, server, yields=True)
         if decision.action is not RejoinAction.REWIND:
             return None
+        self._abandoned.search_again()
         with topology.changing(endpoint):
             return RewindProcess(topology, self._node, term, endpoint, lambda: self.thread.is_over(term)).run()
 

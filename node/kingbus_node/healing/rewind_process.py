@@ -18,6 +18,7 @@ from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.failover.rejoin import RejoinCheck, check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure, is_taken_over
 from kingbus_node.failover.topology import Topology
+from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.healing.calls import RewindRequests, RewindTask
 from kingbus_node.healing.errant_files import ErrantFiles, with_saved
 from kingbus_node.raft.errors import ConsensusError
@@ -80,6 +81,7 @@ class RewindProcess:
             server=self._server,
             source=topology.source(),
             admin=admin_settings(topology.settings()),
+            tag=rewind_tag(topology.metadata.cluster_uuid),
             server_id=topology.config.serve.server_id,
             replicas={one.identity: one.server_id for one in self._node.replicas.replicas()},
             filtered_users=topology.observe().filtered_users,

@@ -13,6 +13,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Generator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -148,7 +149,7 @@ class RewindChild:
             self.stop()
 
     def _attempt(self) -> RejoinDecision | None:
-        task, login = self._task, Login.of_node(self._task.admin)
+        task, login = self._task, replace(Login.of_node(self._task.admin), tag=self._task.tag)
         with contextlib.closing(DbaSession(login, task.server, _LogObserver(task), job=Job.INSPECT)) as session:
             # Some are needed only after the undo, when it would be too late to stop.
             if missing := session.grants.missing(rewind_privileges(session.dialect)):

@@ -14,7 +14,13 @@ from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.semi_sync_dumps import SHARED_LOCKS, enough_other_replicas, mark_dump, withdraw_semi_sync
+from kingbus_node.dbserver.semi_sync_dumps import (
+    SHARED_LOCKS,
+    end_earlier_dumps,
+    enough_other_replicas,
+    mark_dump,
+    withdraw_semi_sync,
+)
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
@@ -42,6 +48,8 @@ def settle_semi_sync(
     if info.semi_sync and not info.clusters:  # a Kingbus cluster waits for nobody
         lock = mark_dump(connection, SHARED_LOCKS if is_optional else metadata.cluster_uuid)
         info = replace(info, is_marked=lock is not None)
+        if info.is_marked and settings.failover.mode != "off":
+            end_earlier_dumps(connection, metadata.cluster_uuid)
         if is_optional and not others and not info.semi_sync_dormant:
             others = enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked and info.is_marked)
         if others:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import signal
 import urllib.request
-from contextlib import closing, contextmanager
+import uuid
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 import yaml
@@ -19,7 +22,9 @@ from kingbus_node.cli.app import main
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import Refused
-from kingbus_node.demo.servers.managed import ADMIN_USER
+from kingbus_node.dbserver.markers import PROVISION_LOCK
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER
 from kingbus_node.demo.servers.replication import status
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.addresses import Address
@@ -58,9 +63,52 @@ def blocked_undo(stage, server):
         reader.query("BEGIN")
         reader.query(f"SELECT * FROM {TABLE} WHERE id = 2 LOCK IN SHARE MODE")
         stage.heal()
-        waiting = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE INFO LIKE '%FOR UPDATE' AND USER = "
-        wait_until(lambda: int(server.value(f"{waiting}'{ADMIN_USER}'")), 120, "the undo to wait", interval=0.1)
-        yield
+        yield wait_for_undo(server)
+
+
+def sessions(server, condition):
+    return {number for (number,) in server.sql(f"SELECT ID FROM information_schema.PROCESSLIST WHERE {condition}")}
+
+
+def wait_for_undo(server, other_than=frozenset()):
+    """Wait until an automatic rewind waits for a row, and return its sessions that do."""
+    waiting = f"INFO LIKE '%FOR UPDATE' AND USER = '{ADMIN_USER}'"
+    return wait_until(lambda: sessions(server, waiting) - other_than, 120, "the undo to wait", interval=0.1)
+
+
+def silence_leader(stage, old, undo):
+    """Freeze the leader while the source sends it more than a socket holds, and check that the next one ends its dump
+    and its `undo` on the former source, but no other session of the same accounts. Then kill it, and return it.
+    """
+    source, leader = stage.other(old), stage.cluster.wait_leader()
+    source.sql("CREATE TABLE shop.large (id INT PRIMARY KEY, data LONGBLOB)")
+    (dump,) = sessions(source, "COMMAND LIKE 'Binlog Dump%'")
+    with (
+        source.connect(user=REPLICATION_USER, password=REPLICATION_PASSWORD) as other_cluster,
+        source.connect(user=ADMIN_USER, password=ADMIN_PASSWORD) as dba,
+        ExitStack() as cleanup,
+    ):
+        other_cluster.query(f"DO GET_LOCK('kingbus.dump.{uuid.uuid4()}.0', 0)")
+        dba.query(f"DO GET_LOCK('{PROVISION_LOCK}', 0)")
+        leader.pause()
+        cleanup.callback(leader.kill)
+        cleanup.callback(os.killpg, leader.pid, signal.SIGKILL)  # frozen children would outlast their parent
+        source.sql("INSERT INTO shop.large VALUES (1, REPEAT('x', 15000000))")
+        wait_until(lambda: not sessions(source, f"ID = {dump}"), 20, "the dump to end before net_write_timeout")
+        wait_for_undo(old, other_than=undo)
+        other_cluster.query("DO 0")
+        dba.query("DO 0")
+    return leader
+
+
+def test_next_leader_ends_the_dump_and_the_rewind_of_a_silent_one_on_mariadb(begin):
+    stage = with_table(begin(MARIADB, rejoin="rewind"))
+    old, _ = roles(stage)
+    crash(stage, old, CHANGE)
+    with blocked_undo(stage, old) as undo:
+        silence_leader(stage, old, undo)
+    wait_rejoin(stage, old, "rewound")
+    assert_equal_replica(stage, old)
 
 
 @pytest.mark.parametrize(
@@ -70,10 +118,9 @@ def test_rewind_outlasts_its_leader_and_undoes_only_what_a_majority_has_saved(be
     stage = with_table(begin(release, rejoin="rewind"))
     old, _ = roles(stage)
     crash(stage, old, CHANGE)
-    with blocked_undo(stage, old):
+    with blocked_undo(stage, old) as undo:
         wait_health(stage, "is rejoining: Kingbus is rewinding it")
-        (first := stage.cluster.wait_leader()).kill()
-        wait_rejoin(stage, old, "waiting", reason="a command is changing it")  # the dead leader's session still waits
+        first = silence_leader(stage, old, undo)
         second = stage.cluster.wait_leader(among=stage.cluster.running)
         (third,) = (node for node in stage.cluster.running if node is not second)
         shutil.rmtree(third.data / "errant", ignore_errors=True)
@@ -134,11 +181,11 @@ def test_clean_undoes_nothing_and_a_rewind_gives_way_to_a_promotion(begin, relea
     second.kill()
     wait_rejoin(stage, second, "waiting", reason="it is down")
     set_rejoin(stage, "rewind")
-    with blocked_undo(stage, second):
+    with blocked_undo(stage, second) as undo:
         promote_with_retry(stage, third)
         assert stage.wait_source() is third
-        wait_rejoin(stage, second, "waiting", reason="a command is changing it")  # the ended process's session
         wait_rejoin(stage, first, "rejoined")
+        wait_for_undo(second, other_than=undo)  # the ended process's session would still hold the server's lock
         # What an administrator does to a server that has rejoined stays, while another one is rewound.
         write_errant(first, "STOP REPLICA", "RESET REPLICA ALL", CHANGE)
     wait_rejoin(stage, second, "rewound")

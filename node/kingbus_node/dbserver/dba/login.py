@@ -25,6 +25,7 @@ from kingbus_node.dbserver.client.connection import ServerConnection, read_passw
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.option_file import Option, format_client_options, read_client_options
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Refused
+from kingbus_node.dbserver.facts.sessions import tag_sql
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.memory_file import create_memory_file
 from kingbus_node.util.wakeup import Wakeup
@@ -90,6 +91,7 @@ class Login:
     route: Callable[[Address], Address] = field(default_factory=ROUTE.get, repr=False, compare=False)
     is_node: bool = False  # its settings are a node's, and messages name them so
     trusts_server: bool = True  # as the mysql client does, as far as the TLS options ask; see `get_public_key`
+    tag: str = ""  # for each of its sessions; see `tag_sql`
 
     @classmethod
     def of_node(cls, settings: SourceSettings) -> Self:
@@ -126,6 +128,8 @@ class Login:
                 f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, "
                 f"{connection.dialect.time_limit_variable} = 0"
             )
+            if self.tag:
+                connection.query(tag_sql(self.tag))
         except BaseException:
             connection.close()
             raise

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
@@ -44,6 +45,23 @@ def read_sessions(server: Queries) -> tuple[ServerSession, ...]:
 
 def read_binlog_readers(server: Queries) -> tuple[ServerSession, ...]:
     return tuple(session for session in read_sessions(server) if session.reads_binlog)
+
+
+def tag_sql(tag: str) -> str:
+    """Return the statement that tags a session for `read_tagged_sessions`. `tag` has at most 52 characters.
+
+    The tag is a named lock, because others can see that without performance_schema.
+    """
+    return f"DO GET_LOCK(CONCAT({quote(tag)}, '.', CONNECTION_ID()), 0)"
+
+
+def read_tagged_sessions(server: Queries, tag: str) -> list[int]:
+    """Return the ids of the sessions that have this tag, and have not been killed."""
+    rows = server.query(
+        "SELECT ID FROM information_schema.PROCESSLIST "
+        f"WHERE COMMAND <> 'Killed' AND IS_USED_LOCK(CONCAT({quote(tag)}, '.', ID)) = ID"
+    )
+    return [int(number or 0) for (number,) in rows]
 
 
 def read_registered_replicas(server: Queries) -> tuple[ServerIdentity, ...]:
