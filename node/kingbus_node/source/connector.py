@@ -6,7 +6,7 @@ import itertools
 import logging
 import random
 from collections.abc import Callable, Iterator
-from contextlib import closing, nullcontext
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -18,6 +18,7 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_end, read_gtid_position
 from kingbus_node.dbserver.facts.identity import STRIDE, read_identity
+from kingbus_node.dbserver.reserved_connection import shuts_out_poller
 from kingbus_node.source.anonymous import has_anonymous_after
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, refusing_bad_replies
 from kingbus_node.source.dump import DumpContext, OpenedDump
@@ -43,6 +44,8 @@ _STRIDES: Final = 4_000
 _IDS: Final = 1 << 32
 """The number of possible server_ids. With id 0, a dump stops at the binlog's end."""
 _TRIES_FOR_WANTED: Final = 16
+_TURNS_FOR_POLLER: Final = 15
+_TURN: Final = 0.3  # seconds
 
 
 class Connector:
@@ -78,7 +81,7 @@ class Connector:
     def open(self, endpoint: Address) -> OpenedDump:
         """Request a dump. The log must have no open transaction and no uncommitted entry. Raises ServerError."""
         context, settings, log, interrupter = self._context, self._settings, self._log, self._context.interrupter
-        with closing(ServerConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track)) as connection:
+        with closing(self._log_in(endpoint)) as connection:
             if (wanted := next(self._wanted, None)) and wanted != read_identity(connection).key:
                 raise OtherServer(f"{endpoint} did not lead to {wanted}")
             self._wanted = iter(())
@@ -116,6 +119,20 @@ class Connector:
                 changes |= variables.to_metadata(info.identity)
             link = connection.start_dump(plan.command, context.wakeup, plan.connect_state)
             return OpenedDump(link, info, plan, changes)
+
+    def _log_in(self, endpoint: Address) -> ServerConnection:
+        """Connect. On a full source, give the poller a few seconds to get in first: see `reserved_connection`."""
+        settings, interrupter = self._settings, self._context.interrupter
+        connect = partial(ServerConnection.open, endpoint, settings, interrupter.wakeup, interrupter.track)
+        for _ in range(0 if settings.failover.mode == "off" else _TURNS_FOR_POLLER):
+            with ExitStack() as stack:
+                connection = stack.enter_context(closing(connect()))
+                if not shuts_out_poller(connection):
+                    stack.pop_all()
+                    return connection
+            if interrupter.stopped.wait(_TURN):
+                break
+        return connect()
 
     def _plan(self, connection: ServerConnection, info: SourceInfo, server_id: int, switch: Switch | None) -> DumpPlan:
         """Plan the dump by GTID if that cannot miss a transaction, and else by position."""

@@ -36,13 +36,24 @@ class ClusterIdentity:
 
 def read_clients(server: Queries, cluster: ClusterIdentity) -> list[ServerSession]:
     """Return the client sessions: all except this cluster's and the server's own."""
-    return [
-        session
-        for session in read_sessions(server)
-        if session.id != cluster.connection_id
+    return [session for session in read_sessions(server) if is_client(session, cluster)]
+
+
+def is_client(session: ServerSession, cluster: ClusterIdentity) -> bool:
+    return (
+        session.id != cluster.connection_id
         and session.user not in cluster.accounts | _SYSTEM_USERS
         and not session.reads_binlog
         and session.command not in ("Daemon", "Killed")
+    )
+
+
+def read_connections(server: Queries) -> list[ServerSession]:
+    """Return the sessions that count toward max_connections, except logins in progress, which may yet be refused."""
+    return [
+        session
+        for session in read_sessions(server)
+        if session.user not in (*_SYSTEM_USERS, "unauthenticated user") and session.command not in ("Daemon", "Connect")
     ]
 
 

@@ -1,0 +1,29 @@
+"""The one connection beyond max_connections, which a server keeps for administrators.
+
+With failover on, both accounts of Kingbus may use it, but only the leader's poller can free it again, by raising the
+limit. So the poller must get in first. It shows by a named lock that it has.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final
+
+from kingbus_node.dbserver.facts.variables import read_status, read_variable
+from kingbus_node.dbserver.queries import Queries
+
+_POLLER_LOCK: Final = f"kingbus.poller.{secrets.token_hex(8)}"  # one per process: a dead leader's lock must not count
+
+
+def is_reserved_in_use(server: Queries) -> bool:
+    connected = read_status(server, ["threads_connected"]).get("threads_connected")
+    return int(connected or 0) > int(read_variable(server, "max_connections") or 0)
+
+
+def mark_poller(server: Queries) -> None:
+    server.query(f"DO IS_FREE_LOCK('{_POLLER_LOCK}') AND GET_LOCK('{_POLLER_LOCK}', 0)")
+
+
+def shuts_out_poller(server: Queries) -> bool:
+    """Return whether this process's poller cannot log in for as long as this connection stays open."""
+    return is_reserved_in_use(server) and server.value(f"SELECT IS_FREE_LOCK('{_POLLER_LOCK}')") == "1"
