@@ -22,11 +22,13 @@ from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.dialect import quote_table
 from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.variables import read_status
+from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.dbserver.provider_objects import is_provider_object
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.dbserver.write_hold import table_lock
 
 _IDLE_LIMIT: Final = 3  # seconds after which the server releases a lock by itself, should this process be stopped
+_FLUSHABLE_WAIT: Final = 0.2
 _SETUP: Final = "SET SESSION autocommit = 1, lock_wait_timeout = 1"
 
 
@@ -76,9 +78,13 @@ class BusyTables:
             session.query("UNLOCK TABLES")
 
     def _lock_in_turn(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> bool:
-        """Request the lock that new writers cannot overtake. Return False if the account may not."""
+        """Request the lock that new writers cannot overtake. Return False if the account may not, or if a long
+        statement uses the table.
+        """
         with self._turn:
             try:
+                if not is_over.is_set() and await_flushable(session, _FLUSHABLE_WAIT, name):
+                    return False
                 if not is_over.is_set():
                     session.query(f"FLUSH LOCAL TABLES {quote_table(name)} WITH READ LOCK")
             except (QueryError, Refused) as error:

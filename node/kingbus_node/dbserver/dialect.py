@@ -296,6 +296,11 @@ class Dialect:
         return self._mysql_since(8, 3)
 
     @property
+    def read_lock_waits_for_readers(self) -> bool:
+        """Whether FLUSH TABLES WITH READ LOCK waits for running queries too, and not only for writes."""
+        return not self._mariadb_since(10, 4)
+
+    @property
     def blocks_binlog_queries(self) -> bool:
         """Whether SHOW BINARY LOGS and its like hang while commits wait for a semi-sync acknowledgement."""
         return self.is_mariadb

@@ -38,10 +38,12 @@ from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.management import read_provider
 from kingbus_node.dbserver.facts.work_in_progress import may_be_committing, read_ddl_sessions
 from kingbus_node.dbserver.fingerprints import Fingerprints, Snapshot, take_fingerprints
+from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.provision.dump_source import check_copyable, read_data_position, read_unversioned, unversioned_changes
 from kingbus_node.util.addresses import Address
 
 _LOCK_WAIT: Final = 5  # seconds for which writes may queue behind our request for the lock
+_FLUSHABLE_WAIT: Final = 10.0  # seconds for long statements to end before that request; nobody queues meanwhile
 _IDLE_LIMIT: Final = 30  # seconds after which the server releases the lock by itself, should this process be stopped
 _QUERY_TIMEOUT: Final = 86_400.0  # CHECKSUM TABLE reads a whole table
 _ATTEMPTS: Final = 20
@@ -179,7 +181,7 @@ class Dump:
         """Take both snapshots at a known position, or return the last obstacle to that."""
         obstacle = None
         for _ in range(_ATTEMPTS):
-            if not _block_commits(connection):
+            if not self._block_commits(connection):
                 return self._start_without_lock(connection)
             obstacle = self._take_snapshots(connection, is_locked=True)
             connection.query("UNLOCK TABLES")
@@ -187,6 +189,30 @@ class Dump:
                 break
             time.sleep(_RETRY_DELAY)
         return obstacle
+
+    def _block_commits(self, connection: ServerConnection) -> bool:
+        """Take the global read lock. Return False to do without it."""
+        waits_for_readers = connection.dialect.read_lock_waits_for_readers
+        if waits_for_readers and (use := await_flushable(connection, _FLUSHABLE_WAIT)):
+            if read_provider(connection) or not self._grants.has("RELOAD"):  # it is likely to be refused anyway
+                return False
+            raise OperationError(
+                f"a long statement or a lock on {use} kept the dump of {self._address} from starting for "
+                f"{_FLUSHABLE_WAIT:g} s. Try again when it has ended (see SHOW PROCESSLIST), or use a replica"
+            )
+        try:
+            connection.query("FLUSH LOCAL TABLES WITH READ LOCK")
+        except (QueryError, Refused) as error:
+            if error.code in _DENIED:
+                return False
+            if error.code != ER.LOCK_WAIT_TIMEOUT:
+                raise
+            harm = ", and others may be unable to use its tables until it ends" if waits_for_readers else ""
+            raise OperationError(
+                f"a long statement on {self._address} kept the dump from starting for {_LOCK_WAIT} s{harm}. Wait for "
+                "it or KILL it (see SHOW PROCESSLIST) and try again, or use a replica"
+            ) from error
+        return True
 
     def _start_without_lock(self, connection: ServerConnection) -> _Obstacle | None:
         self._check_privileges_without_lock(connection)
@@ -249,19 +275,3 @@ def _in_chunks(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
             del buffer[:size]
     if buffer:
         yield bytes(buffer)
-
-
-def _block_commits(connection: ServerConnection) -> bool:
-    """Take the global read lock. Return False if the account may not."""
-    try:
-        connection.query("FLUSH LOCAL TABLES WITH READ LOCK")
-    except (QueryError, Refused) as error:
-        if error.code in _DENIED:
-            return False
-        if error.code != ER.LOCK_WAIT_TIMEOUT:
-            raise
-        raise OperationError(
-            f"a long statement on {connection.endpoint} kept the dump from starting for {_LOCK_WAIT} s. Try again "
-            "when it has ended (see SHOW PROCESSLIST), or use a replica"
-        ) from error
-    return True

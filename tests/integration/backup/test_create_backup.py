@@ -18,6 +18,7 @@ from support.commands import KINGBUS, kingbus, run
 from support.servers.archives import archive_status, restoring, verify_archive, wait_applied, wait_gtids_archived
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
+from support.servers.long_query import long_query
 from support.servers.object_store import ObjectStore
 from support.tools import mariadb_backup
 
@@ -221,6 +222,18 @@ def test_dump_needs_no_program_and_logs_nothing(site: Site, tmp_path: Path, monk
     monkeypatch.setenv("PATH", str(tmp_path))
     before = executed_gtids(site.source)
     assert site.created()["gtids_after"] == before == executed_gtids(site.source)
+
+
+@EVERY_RELEASE
+def test_long_query_leaves_its_table_usable(site: Site, monkeypatch) -> None:
+    monkeypatch.setattr("kingbus_node.provision.dump._FLUSHABLE_WAIT", 1)
+    site.source.sql("INSERT INTO shop.counted (note) VALUES ('counted')")
+    with long_query(site.source, "shop.counted"):
+        if site.source.flavor is Flavor.MARIADB:
+            site.created()
+        else:
+            assert "`shop`.`counted`" in site.refusal()
+        site.source.sql("SET lock_wait_timeout = 2", "INSERT INTO shop.counted (note) VALUES ('counted')")
 
 
 def test_long_statement_fails_the_start_and_does_not_stall_writes(site: Site, monkeypatch) -> None:
