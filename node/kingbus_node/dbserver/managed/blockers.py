@@ -65,10 +65,14 @@ def _lock_holders(server: Queries, kind: str) -> str:
     return _join([_describe(*row) for row in rows])
 
 
+def describe_sessions(sessions: Iterable[ServerSession], conjunction: str = "and") -> str:
+    return _join([_describe(session.id, session.user, session.host) for session in sessions], conjunction)
+
+
 def _describe(number: object, user: str | None, host: str | None) -> str:
     return f"session {number} ({user}@{host})"
 
 
-def _join(sessions: Sequence[str]) -> str:
-    more = f" and {len(sessions) - _MAX_LISTED} more" if len(sessions) > _MAX_LISTED else ""
-    return " and ".join(sessions[:_MAX_LISTED]) + more
+def _join(sessions: Sequence[str], conjunction: str = "and") -> str:
+    more = f" {conjunction} {len(sessions) - _MAX_LISTED} more" if len(sessions) > _MAX_LISTED else ""
+    return f" {conjunction} ".join(sessions[:_MAX_LISTED]) + more

@@ -1,0 +1,121 @@
+"""Who holds up a replica's applier or a flush, with and without performance_schema."""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack, closing
+from functools import partial
+
+import pytest
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
+from support.servers.long_query import long_query
+from support.servers.repeating import repeating
+
+from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.busy_tables import BusyTables
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.managed import applier_blockers
+from kingbus_node.dbserver.managed.connect import connect_admin
+from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
+from kingbus_node.dbserver.open_tables import await_flushable
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, accounts
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.util.addresses import Address
+
+WRITE = "UPDATE shop.orders SET count = count + 1"
+OTHERS = (MYSQL_8_0, "mysql-9.7", "mariadb-11.8")
+
+
+@pytest.fixture(scope="module", params=[MYSQL, MARIADB, *(pytest.param(one, marks=pytest.mark.long) for one in OTHERS)])
+def pair(request, module_pool):
+    """Yield a source and its replica. Only a MySQL replica has performance_schema."""
+    source = module_pool.server(request.param)
+    replica = module_pool.server(request.param, {"performance-schema": int("mysql" in request.param)})
+    source.sql(
+        *accounts(source.binaries),
+        "CREATE DATABASE shop",
+        "CREATE TABLE shop.orders (id INT PRIMARY KEY, count INT)",
+        "INSERT INTO shop.orders VALUES (1, 0)",
+    )
+    replicate(replica, Upstream(source.port))
+    wait_caught_up(source, replica)
+    yield source, replica
+    replica.kill()
+    source.kill()
+
+
+def connect(server):
+    return Login("root").connect(Address("127.0.0.1", server.port))
+
+
+def connect_as_node(server, directory):
+    (password := directory / "password").write_text(ADMIN_PASSWORD)
+    address = Address("127.0.0.1", server.port)
+    settings = SourceSettings(
+        endpoints=(address,), user=ADMIN_USER, password_file=password, public_key_file=server.public_key
+    )
+    return connect_admin(address, settings, "")
+
+
+@pytest.mark.parametrize(
+    ("lock", "change", "looks_idle"),
+    [
+        (("BEGIN", "SELECT * FROM shop.orders"), "ALTER TABLE shop.orders FORCE", False),
+        (("BEGIN", "SELECT * FROM shop.orders LOCK IN SHARE MODE"), WRITE, False),
+        (("LOCK TABLES shop.orders READ LOCAL",), WRITE, True),
+        (("FLUSH LOCAL TABLES WITH READ LOCK",), WRITE, True),
+    ],
+    ids=["transaction", "row", "table", "server"],
+)
+def test_applier_goes_on_once_its_blocker_is_ended(pair, lock, change, looks_idle, tmp_path, monkeypatch):
+    monkeypatch.setattr(applier_blockers, "_PATIENCE", 0.1)
+    source, replica = pair
+    for sees_locks in (False, True) if replica.public_key else (False,):
+        if replica.public_key:
+            grant = "GRANT {} TO {}" if sees_locks else "REVOKE {} FROM {}"
+            replica.sql("SET sql_log_bin = 0", grant.format(OPTIONAL_GRANT, ADMIN_USER))
+        with connect_as_node(replica, tmp_path) as admin, replica.connect() as holder, replica.connect() as idle:
+            for statement in lock:
+                holder.query(statement)
+            source.sql(change)
+            watch = applier_blockers.ApplierWatch(admin)
+            look = partial(watch.blockers, admin.poll().gtids.executed)
+            wait_until(look, 60, "a blocker", interval=0.2)  # InnoDB updates its list only after a pause of 0.1 s
+            with replica.connect():  # a newcomer is no suspect
+                ended = {session.id for session in watch.end(look(), time.monotonic() + 60)}
+            assert ended == {holder.thread_id(), *([idle.thread_id()] if looks_idle and not sees_locks else [])}
+            wait_caught_up(source, replica)
+
+
+def test_flush_waits_for_a_long_query_and_a_lock_but_not_for_brief_queries_that_overlap(pair):
+    for server in pair:
+        with closing(connect(server)) as connection:
+            with long_query(server, "shop.orders") as session:
+                use = await_flushable(connection, 0.2)
+                is_told = server.value("SELECT @@performance_schema")
+                assert (use.table, use.session) == (("shop", "orders"), str(session) if is_told else "")
+                assert await_flushable(connection, 0.2, ("shop", "other")) is None
+            with server.connect() as holder:
+                holder.query("LOCK TABLES shop.orders READ")
+                assert await_flushable(connection, 0.2)
+            with ExitStack() as stack:
+                for _ in range(8):
+                    client = stack.enter_context(server.connect())
+                    stack.enter_context(repeating(partial(client.query, "SELECT SLEEP(0.05) FROM shop.orders"), 0.01))
+                wait_until(lambda: await_flushable(connection, 1) is None, 60, "a moment for a flush")
+
+
+def test_table_of_a_long_query_stays_usable_after_table_locks_and_read_only(pair, tmp_path):
+    source, _ = pair
+    with long_query(source, "shop.orders"), closing(connect(source)) as connection:
+        tables = BusyTables(connection, partial(connect, source))
+        tables._starved.add(("shop", "orders"))  # as if writers had overtaken a request, so that a flush is next
+        requests = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_flush', 'Com_lock_tables')"
+        before = source.sql(requests)
+        with tables.hold(1):
+            wait_until(lambda: source.sql(requests) != before, 60, "the request for a lock")
+        with connect_as_node(source, tmp_path) as admin:
+            admin.set_read_only()
+            admin.make_writable()
+        source.sql("SET lock_wait_timeout = 2", WRITE)
