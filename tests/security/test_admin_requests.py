@@ -102,7 +102,7 @@ def test_requests_without_valid_token_are_rejected(node: NodeProcess) -> None:
     before = state(node)
     wrong = [{}, *({"Authorization": value} for value in ("Bearer", f"Basic {TOKEN}", f"Bearer {TOKEN}x", TOKEN))]
     for operation in operations(node):
-        if not operation.path.startswith("/v1/"):
+        if not operation.path.startswith("/v1/") or operation.path == "/v1/source/primary/{server}":
             continue
 
         @settings(max_examples=max(5, settings().max_examples // 50))

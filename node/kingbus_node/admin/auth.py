@@ -1,7 +1,8 @@
 """Access control for the admin API: the bearer token, and protection against cross-site requests.
 
 1. Everything under ``/v1`` shows user names or addresses, or changes state, so it needs the token if one is configured.
-   Without a token, the configuration only allows listening on a loopback address.
+   Without a token, the configuration only allows listening on a loopback address. The exception is the yes or no
+   for load balancers, which ignores the token: its rotation must not shut applications out.
 2. The token file is reloaded when it changes, so rotating the token needs no restart. Meanwhile the old and the new
    token are valid (see `util.rotating`).
 3. Any site open in a browser on this machine can reach loopback. Requests that change state are therefore refused if
@@ -13,6 +14,7 @@
 from __future__ import annotations
 
 import hmac
+import re
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
@@ -22,8 +24,8 @@ from kingbus_node.admin.problems import problem
 from kingbus_node.util.addresses import is_ip_address
 from kingbus_node.util.tokens import TokenError, TokenFile
 
-PROTECTED = "/v1/"  # paths with this prefix need the token
-
+_PROTECTED = "/v1/"
+_PRIMARY_CHECK = re.compile(r"/v1/source/primary/[^/]+")
 
 _UNKNOWN_NAME = (
     "without a token this node only accepts an IP address, localhost or the name in admin.advertise as Host: use one "
@@ -31,11 +33,15 @@ _UNKNOWN_NAME = (
 )
 
 
+def needs_token(path: str) -> bool:
+    return path.startswith(_PROTECTED) and not _PRIMARY_CHECK.fullmatch(path)
+
+
 def check_access(request: web.Request, token: TokenFile | None, advertised: str = "") -> web.Response | None:
     """Return the error response for a forbidden request, or None. `advertised` is HOST:PORT of ``admin.advertise``."""
     if request.method not in ("GET", "HEAD") and _is_cross_site(request):
         return problem(HTTPStatus.FORBIDDEN, "cross-site requests may not change anything")
-    if not request.path.startswith(PROTECTED):
+    if not needs_token(request.path):
         return None
     if token is None:
         return None if _is_trusted_host(request, advertised) else problem(HTTPStatus.FORBIDDEN, _UNKNOWN_NAME)

@@ -213,6 +213,14 @@ class NodeBackend:
     def is_primary(self, server: str) -> bool:
         return self.lease.unready_reason() is None and is_primary(self.config, self.log.state.metadata, server)
 
+    def find_primary(self, servers: Sequence[str]) -> tuple[str | None, int] | None:
+        if self.lease.unready_reason() is not None:
+            return None
+        state = self.log.state
+        source = first_endpoint(self.config, state.metadata)
+        is_routed = str(source) in servers and is_primary(self.config, state.metadata, str(source))
+        return str(source) if is_routed else None, state.index
+
     def replicas(self) -> list[Replica]:
         return admin_status.replicas(self.supervisor.connections.replicas(), self.reader, self.config.node.name)
 

@@ -11,7 +11,7 @@ from typing import Literal
 from aiohttp import web
 
 from kingbus_node import __version__
-from kingbus_node.admin.auth import PROTECTED
+from kingbus_node.admin.auth import needs_token
 from kingbus_node.util.adapters import adapter
 
 HandledBy = Literal["any", "leader", "all"]
@@ -57,7 +57,7 @@ class Route:
     @property
     def secured(self) -> bool:
         """Whether the route needs the token, if one is configured."""
-        return self.path.startswith(PROTECTED)
+        return needs_token(self.path)
 
 
 REFERENCE = "#/components/schemas/{model}"  # the template for references between schemas

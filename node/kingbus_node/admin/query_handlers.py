@@ -62,6 +62,16 @@ class QueryHandlers:
             HTTPStatus.SERVICE_UNAVAILABLE, "; ".join(reasons), title="Not ready", ready=False, reasons=reasons
         )
 
+    async def route(self, request: web.Request) -> web.Response:
+        """Tell a load balancer which of the servers that it names is the one to write to. No other is ever named."""
+        names = {_with_brackets(name): name for name in request.query.get("servers", "").split(",")}
+        found = await self._probe(lambda: self._node.find_primary(list(names)))
+        if found is None:
+            return web.Response(status=HTTPStatus.NO_CONTENT)
+        server, index = found
+        headers = {"Kingbus-Source": "none" if server is None else names[server], "Kingbus-Index": str(index)}
+        return web.Response(status=HTTPStatus.NO_CONTENT, headers=headers)
+
     async def _probe(self, check: Callable[[], _T]) -> _T:
         """Run a health check in the probe threads, so that it does not queue behind requests that wait for peers."""
         return await asyncio.get_running_loop().run_in_executor(self._probe_threads, check)
@@ -187,12 +197,18 @@ class QueryHandlers:
         server = request.match_info["server"]
         if await self._probe(lambda: self._node.is_primary(server)):
             return web.json_response({"primary": True})
-        text = f"{server} is not the server to write to, according to {self._name}"
+        text = f"{server} is not the server to write to"
         return problem(HTTPStatus.SERVICE_UNAVAILABLE, text, title="Not the primary", primary=False)
 
 
 def json_response(kind: type[_T], value: _T) -> web.Response:
     return web.Response(body=adapter(kind).dump_json(value), content_type="application/json")
+
+
+def _with_brackets(server: str) -> str:
+    """Return HOST:PORT with an IPv6 address in brackets, which the names of HAProxy's servers cannot have."""
+    host, _, port = server.rpartition(":")
+    return f"[{host}]:{port}" if ":" in host and not host.startswith("[") else server
 
 
 def _is_local(request: web.Request) -> bool:

@@ -29,6 +29,10 @@ from kingbus_node.ingest.status import SourceDetails
 
 _LOCAL = {"local": "true: return only this node's view, without querying the other nodes"}
 _ALL = {"all": "true: include disconnected replicas, with their last known state"} | _LOCAL
+_SERVERS = {
+    "servers": "HOST:PORT of each server, with commas. The header Kingbus-Source names one of them, or none, as of "
+    "the log entry in Kingbus-Index. A node without quorum contact sends neither"
+}
 _FORGET = {"forget": "true: forget a disconnected replica that will not return, instead of disconnecting one"}
 
 
@@ -53,6 +57,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("GET", "/", "Show the status page", queries.page, media="text/html"),
         Route("GET", "/livez", "Check that the process is alive", queries.livez, live),
         Route("GET", "/readyz", "Check that this node can serve replicas", queries.readyz, ready),
+        Route("GET", "/route", "Choose the server to write to, for a load balancer", queries.route, query=_SERVERS),
         Route("GET", "/metrics", "Get metrics in Prometheus text format", queries.metrics, media="text/plain"),
         Route("GET", "/openapi.json", "Get the OpenAPI document", openapi, {"type": "object"}),
         Route("GET", "/v1/status", "Get health, members, source, GTID sets, replicas and storage", queries.status,

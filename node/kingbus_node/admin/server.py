@@ -1,7 +1,7 @@
 """The admin HTTP server. It runs aiohttp in its own thread and event loop, so it never blocks the rest of the node.
 
 - ``/``, ``/livez``, ``/readyz``, ``/metrics`` and ``/openapi.json`` need no token and reveal nothing private.
-- Everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
+- Almost everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
 - Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all
   nodes (``peers``).
 - ``routes`` lists the operations. Errors are RFC 9457 problem details: see ``error_middleware``.
@@ -18,7 +18,7 @@ from typing import Final
 from aiohttp import web
 
 from kingbus_node.admin import routes
-from kingbus_node.admin.auth import PROTECTED, check_access
+from kingbus_node.admin.auth import check_access, needs_token
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.connection_limit import ConnectionLimiter
@@ -169,7 +169,7 @@ class AdminServer:
 
     @web.middleware
     async def _authorize(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if self._token is not None and request.path.startswith(PROTECTED):
+        if self._token is not None and needs_token(request.path):
             refused = await asyncio.to_thread(check_access, request, self._token)  # reads the token's file
         else:
             refused = check_access(request, None, self._advertised)  # inline, so that /livez never waits for a thread

@@ -24,9 +24,8 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.passwords.inventory import Secret, find_secrets, select_secrets, shortest_name
+from kingbus_node.passwords.inventory import OwnerKind, Secret, find_secrets, select_secrets, shortest_name
 from kingbus_node.passwords.rotation import KeptSecret, KnownReader, KnownReaders, OldSecret, Rotation, RotationOptions
-from kingbus_node.prepare.files import ClusterFiles
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
@@ -45,11 +44,14 @@ class PasswordsCommand:
     dry_run: bool
 
     def rotate(self, names: Sequence[str], password_file: Path | None, old: OldSecret) -> None:
-        with self._open(old) as (rotation, files, observer):
+        with self._open(old) as (rotation, rollout, observer):
+            files = rollout.files
             secrets = find_secrets(files)
             wanted = select_secrets(secrets, names) if names else [one for one in secrets if not one.obstacle]
             for secret in (one for one in secrets if one.obstacle and not names):
                 observer.note(f"Warning: {secret} is left as it is, because {secret.obstacle}.")
+            if files.config.source.failover.mode != "off" and any(one.names(OwnerKind.ADMIN) for one in wanted):
+                _warn_of_checks_with_token(rollout, observer)
             kept = rotation.rotate(wanted, None if password_file is None else _read_given(password_file, wanted))
             for secret in () if self.dry_run else wanted:
                 self._say(
@@ -59,8 +61,8 @@ class PasswordsCommand:
                 self._say(_describe_kept(one, shortest_name(one.secret, secrets)))
 
     def discard(self, names: Sequence[str]) -> None:
-        with self._open(OldSecret.WHEN_UNUSED) as (rotation, files, _):
-            secrets = find_secrets(files)
+        with self._open(OldSecret.WHEN_UNUSED) as (rotation, rollout, _):
+            secrets = find_secrets(rollout.files)
             found = map(rotation.progress.find, select_secrets(secrets, names) if names else secrets)
             if not (changes := [change for change in found if change is not None]):
                 self._say("No old password is valid, so there is nothing to discard.")
@@ -70,7 +72,7 @@ class PasswordsCommand:
                 self._say(f"The old password of {shortest_name(change.secret, secrets)} is no longer valid.")
 
     @contextlib.contextmanager
-    def _open(self, old: OldSecret) -> Iterator[tuple[Rotation, ClusterFiles, Observer]]:
+    def _open(self, old: OldSecret) -> Iterator[tuple[Rotation, Rollout, Observer]]:
         read_login = functools.cache(lambda: Login.read(self.defaults_file))
         with (
             provisioning("the source", dry_run=self.dry_run) as observer,
@@ -79,7 +81,7 @@ class PasswordsCommand:
             nodes = _RolloutNodes(rollout, observer, force=self.force)
             options = RotationOptions(read_login, self.replicas, old, self.force)
             try:
-                yield Rotation(nodes, options, observer), rollout.files, observer
+                yield Rotation(nodes, options, observer), rollout, observer
             except OperationError as error:
                 if error.reason is Reason.OTHER and isinstance(error.__cause__, ServerError):  # as in a failover
                     raise OperationError(f"{error}. {AGAIN}") from error
@@ -93,6 +95,18 @@ class PasswordsCommand:
     def _say(self, text: str) -> None:
         for line in text.splitlines():
             click.echo(f"-- {printable(line)}" if self.dry_run else printable(line))
+
+
+def _warn_of_checks_with_token(rollout: Rollout, observer: Observer) -> None:
+    for name, client in rollout.clients().items():
+        try:
+            client.send("GET", "/route")  # it came with the release whose checks ignore the token
+        except click.ClickException as error:
+            if isinstance(error, RefusedError) and error.status == HTTPStatus.NOT_FOUND:
+                observer.note(
+                    f"Warning: {name} is of a release that needs the admin token for HAProxy's checks. If you use "
+                    "HAProxy, give it the new token at once, or it shuts applications out."
+                )
 
 
 def _read_given(file: Path, wanted: Sequence[Secret]) -> bytes:

@@ -37,12 +37,13 @@ SOURCE_PASSWORD: Final = "source.password"
 SOURCE_CA: Final = "source-ca.pem"
 PUBLIC_KEYS: Final = "source.pem"
 USERS: Final = "users.yaml"
+HAPROXY: Final = "haproxy.cfg"
 MANIFESTS: Final = "kubernetes"
 REPLICAS_USER: Final = "repl"
 REPLICAS_PASSWORD: Final = f"{REPLICAS_USER}.password"
 TRIAL_DATA: Final = "data"
 """The data directory, beside its configuration, of a node that is tried without being installed."""
-RESERVED: Final = (CONFIGURATION, TRIAL_DATA, MANIFESTS, layout.CERTIFICATES, "env", "replaced")
+RESERVED: Final = (CONFIGURATION, TRIAL_DATA, MANIFESTS, HAPROXY, layout.CERTIFICATES, "env", "replaced")
 """Names in the cluster's directory that are not shared files."""
 
 Document = dict[str, Any]

@@ -22,7 +22,6 @@ from support.servers.stock import StockServer, option_lines
 from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, connect
 from kingbus_node.demo.servers.releases import ensure
@@ -158,23 +157,12 @@ def switch_over(site: Site) -> None:
 
 
 def route_applications(site: Site) -> None:
-    """Run the manual's HAProxy against nodes with TLS. `test_failover.py` has it follow promotions."""
+    """Run setup's HAProxy against nodes with TLS. `test_failover.py` has it follow promotions."""
     page, cluster = "docs/tasks/route-applications-to-the-source.md", site.shell.directory / "cluster"
-    port, nodes = ReservedPort(), ReservedPort()
-    real = {
-        "127.0.0.1:3306": f"127.0.0.1:{port.number}",
-        "8079": str(nodes.number),
-        "TOKEN": (cluster / f"{site.shell.network}1/token").read_text(),
-        "/etc/haproxy/kingbus.crt": f"{cluster}/certs/ca.crt",
-        **{f"{name}:3306": f"127.0.0.1:{server.port}" for name, server in site.servers.items()},
-        **{f"node-{number}.example": f"{site.shell.network}{number}" for number in (1, 2, 3)},
-    }
-    (text,) = blocks(page, RUN, "haproxy")
-    (cluster.parent / "haproxy.cfg").write_text(
-        re.sub("|".join(map(re.escape, real)), lambda word: real[word[0]], text)
-    )
-    site.words["--port=3306"] = f"--port={port.number}"
-    with haproxy.running(cluster.parent / "haproxy.cfg"):
+    text = (cluster / "haproxy.cfg").read_text().replace("/etc/haproxy/kingbus.crt", f"{cluster}/certs/ca.crt")
+    proxy = haproxy.SourceProxy(text, cluster.parent)
+    site.words["--port=3306"] = f"--port={proxy.port}"
+    with haproxy.running(proxy.file):
         site.watch(page, CHECK, until=r"^\| +0 \|$")
 
 
@@ -204,6 +192,7 @@ def retire(site: Site) -> None:
     page = "docs/tasks/retire-a-server.md"
     site.follow(page, RUN)
     assert "db1" not in site.watch(page, CHECK, until=r"^Source +db2:3306, writable")
+    assert f"127.0.0.1:{site.servers['db1'].port}" not in (site.shell.directory / "cluster/haproxy.cfg").read_text()
     replicas = json.loads(site.type("kingbus replicas list --all -o json"))
     assert site.servers["db1"].port not in [replica["report_port"] for replica in replicas]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import threading
 import time
 from collections.abc import Callable
@@ -25,19 +24,19 @@ from support.failover.testbed import (
     send_command,
     wait_unprotected_reason,
 )
-from support.servers.documents import blocks
+from support.servers.documents import statements
 from support.servers.fixtures import Pool
-from support.servers.nodes import TOKEN
 from support.servers.raw import dumping, file_command
 from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.cli.setup.haproxy import configuration
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
-from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION, accounts
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
+from kingbus_node.util.addresses import Address
 
 UNGUARDED = Path(__file__).parent / "unguarded"
 FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-off", "leader-paused-meanwhile")
@@ -328,24 +327,32 @@ def test_documented_haproxy_config_routes_to_the_source(
     begin: Callable[..., FailoverEnv], mysql: str, tmp_path: Path
 ) -> None:
     stage = begin(mysql)
-    (text,) = blocks("docs/tasks/route-applications-to-the-source.md", "## Run it", "haproxy")
-    text = re.sub(r" *default-server .*\n", "", text)  # these nodes have no TLS
-    port, nodes = ReservedPort(), ReservedPort()
-    text = text.replace("127.0.0.1:3306", f"127.0.0.1:{port.number}").replace("8079", str(nodes.number))
-    for number, server in enumerate(stage.servers, 1):
-        text = text.replace(f"server db{number} db{number}:3306", f"server db{number} 127.0.0.1:{server.port}")
-        text = text.replace(f"db{number}:3306", stage.name(server))
-    for number, node in enumerate(stage.cluster.nodes, 1):
-        text = text.replace(f"node-{number}.example:8080", f"127.0.0.1:{node.admin_port}")
-    assert not re.search(r"db\d:3306|node-\d\.example", text)
-    (tmp_path / "haproxy.cfg").write_text(text.replace("TOKEN", TOKEN.replace(" ", "\\ ")))
-    with haproxy.running(tmp_path / "haproxy.cfg"), Ledger(port.number, APPLICATION) as ledger:
-        wait_until(lambda: ledger.progress > 3, 60, "clients to write", found=lambda: str(stage.view()))
-        for _ in range(2):
-            promote_with_retry(stage)
-            now = ledger.progress
-            wait_until(lambda now=now: ledger.progress > now + 3, 60, "clients to write again")  # type: ignore[misc]
-    assert ledger.lost_commits(stage.wait_source()) == []
+    servers = [Address.parse(stage.name(server)) for server in stage.servers]
+    nodes = [Address("127.0.0.1", node.admin_port) for node in stage.cluster.nodes]
+    proxy = haproxy.SourceProxy(configuration(servers, nodes, tls=False), tmp_path)
+    with haproxy.running(proxy.file):
+        with Ledger(proxy.port, APPLICATION) as ledger:
+            wait_writing(ledger)
+            for _ in range(2):
+                promote_with_retry(stage)
+                wait_writing(ledger)
+        source = stage.wait_source()
+        assert ledger.lost_commits(source) == []
+
+        with closing(connect(proxy.port, user=APPLICATION, password="")) as session:
+            leader = stage.cluster.wait_leader()
+            silent = (leader, stage.cluster.followers(leader)[0])
+            for count, node in enumerate(silent, 1):  # an election, and then no quorum
+                node.pause()
+                proxy.wait_up("nodes", 3 - count)
+                session.query("DO 1")
+            proxy.wait_uninformed()
+            source.sql(*statements("docs/tasks/take-writes-without-the-cluster.md", "## Run it")[0])
+            session.query("CREATE DATABASE old_session")
+        with closing(connect(proxy.port, user=APPLICATION, password="")) as session:
+            session.query("CREATE DATABASE new_session")
+        for node in silent:
+            node.resume()
 
 
 def test_unrelated_server_is_left_unchanged(begin: Callable[..., FailoverEnv], pool: Pool) -> None:
@@ -477,7 +484,8 @@ def test_restarted_source_does_not_wait_for_blocked_candidate(begin: Callable[..
     stage = begin(mysql)
     source, other = stage.servers
     wait_caught_up(source, other)
-    with closing(other.connect()) as backup:
+    # A failover kills no session of the cluster's own accounts.
+    with closing(other.connect(user=ADMIN_USER, password=ADMIN_PASSWORD)) as backup:
         backup.cursor().execute("FLUSH TABLES WITH READ LOCK")
         source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
         source.kill()

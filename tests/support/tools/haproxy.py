@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import re
+import socket
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.waiting import wait_until
+from support.paths import ROOT
 from support.tools import unpacked
 
 
@@ -16,15 +23,52 @@ def ensure() -> Path:
 
 
 @contextmanager
-def running(configuration: Path) -> Iterator[None]:
-    """Run HAProxy with this configuration inside the context."""
+def running(configuration: Path, *options: str) -> Iterator[int]:
+    """Run HAProxy inside the context, and yield its process id. KINGBUS_TEST_HAPROXY names another build."""
     root = ensure()
     loader = next(root.glob("usr/lib/*/ld-linux*.so.*"))
-    command = (loader, "--library-path", loader.parent, root / "usr/sbin/haproxy", "-db", "-f", configuration)
-    with configuration.with_suffix(".log").open("wb") as output:
+    other = os.environ.get("KINGBUS_TEST_HAPROXY")
+    program = (other,) if other else (loader, "--library-path", loader.parent, root / "usr/sbin/haproxy")
+    with configuration.with_suffix(".log").open("ab") as output:
+        command = (*program, "-db", "-f", configuration, *options)
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     try:
-        yield
+        yield process.pid
     finally:
         process.kill()
         process.wait()
+
+
+class SourceProxy:
+    """A `cluster/haproxy.cfg` on free ports, with HAProxy's runtime API. Applications connect to `port`."""
+
+    def __init__(self, text: str, directory: Path) -> None:
+        self._reserved = ReservedPort(), ReservedPort(), ReservedPort()
+        self.port, checks, self._api = (port.number for port in self._reserved)
+        text = text.replace("bind 127.0.0.1:3306", f"bind 127.0.0.1:{self.port}")
+        text = re.sub(r"\b8079\b", str(checks), text)
+        self.file = directory / "haproxy.cfg"
+        self.file.write_text(f"global\n  maxconn 500\n  stats socket 127.0.0.1:{self._api} level admin\n{text}")
+
+    def ask(self, command: str) -> str:
+        with socket.create_connection(("127.0.0.1", self._api), 30) as api, api.makefile() as answer:
+            api.sendall(f"{command}\n".encode())
+            return answer.read()
+
+    def wait_up(self, section: str, count: int) -> None:
+        """Wait until so many of a section's servers count as running."""
+
+        def states() -> list[str]:
+            return [line.split()[5] for line in self.ask(f"show servers state {section}").strip().splitlines()[2:]]
+
+        wait_until(lambda: states().count("2") == count, 60, f"{count} of {section} to be up")
+
+    def wait_uninformed(self) -> None:
+        """Wait until the last answer of a node with a quorum is no longer recent."""
+        wait_until(
+            lambda: time.time() - int(re.findall(r"\d+", self.ask("get var proc.heard"))[-1]) > 3.5, 60, "no news"
+        )
+
+    def route_by_hand(self, server: str) -> None:
+        (command,) = re.findall(r"'@1; (.*)'", (ROOT / "docs/reference/haproxy.md").read_text())
+        assert not self.ask(command.replace("db1:3306", server)).strip()

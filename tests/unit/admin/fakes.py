@@ -85,6 +85,10 @@ class FakeNode:
     health_of_leader: Health | None = None
     stale: str | None = None
     primary: str = "db1:3306"
+    index: int = 42
+
+    def find_primary(self, servers):
+        return None if self.stale else (self.primary if self.primary in servers else None, self.index)
 
     def is_primary(self, server: str) -> bool:
         return server == self.primary

@@ -329,6 +329,16 @@ def test_primary_check_is_200_only_for_the_primary() -> None:
     assert (answer.status, answer.json["primary"]) == (503, False)
 
 
+@pytest.mark.parametrize("sent", [None, "rotated away"])
+def test_only_the_checks_for_load_balancers_ignore_the_token(tmp_path, sent):
+    (tmp_path / "token").write_text("s3cret")
+    with serving(FakeNode(primary="[::1]:3306"), tmp_path / "token") as server:
+        paths = ("/[::1]:3306", "/db2:3306", "", "/", "/../../status")
+        assert [ask(server, f"/v1/source/primary{path}", sent).status for path in paths] == [200, 503, 401, 401, 401]
+        for servers, named in (("db2:3306,::1:3306", "::1:3306"), ("db2:3306", "none"), ("", "none")):
+            assert ask(server, f"/route?servers={servers}", sent).headers["Kingbus-Source"] == named
+
+
 def test_the_source_is_shown_with_its_settings_and_without_a_secret() -> None:
     with serving(FakeNode(), commands=FakeCommands()) as server:
         source = ask(server, "/v1/source").json

@@ -28,7 +28,7 @@ reference is available as OpenAPI at `/openapi.json`.
 
 - **Any node accepts any request.** It forwards commands to the leader and returns the response unchanged, including
   errors. Lists of replicas are merged from all nodes; a node that does not respond in time is named in `silent`.
-- **Token.** If `admin.token_file` is set, everything under `/v1` needs `Authorization: Bearer <token>`. The file is
+- **Token.** If `admin.token_file` is set, the requests marked below need `Authorization: Bearer <token>`. The file is
   reloaded when it changes. The other paths need no token, and show no user names or addresses. Without a token, the API
   listens only on loopback, and under `/v1` the `Host` header must be an IP address, `localhost` or the name in
   `admin.advertise`. Cross-site requests cannot change anything.
@@ -95,7 +95,7 @@ def page(routes: list[Route]) -> str:
     parts: dict[str, Mapping[str, object]] = {}
     sections = []
     for route in routes:
-        if not route.secured:
+        if not route.path.startswith("/v1/") and not route.query:
             continue
         lines = [
             f"## `{route.method} {route.path}`",

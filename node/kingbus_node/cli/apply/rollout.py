@@ -29,7 +29,7 @@ from kingbus_node.cli.apply.nodes import (
 from kingbus_node.cli.apply.restarts import RollingRestart
 from kingbus_node.cli.client import AdminClient, RefusedError
 from kingbus_node.cli.config_files import check_files
-from kingbus_node.cli.setup import scripts
+from kingbus_node.cli.setup import haproxy, scripts
 from kingbus_node.cli.setup.hosts import is_this_machine
 from kingbus_node.config.live import needs_restart
 from kingbus_node.config.loader import ConfigError, load
@@ -311,6 +311,8 @@ class Rollout:
                 )
             for note in notes:
                 self._observer.note(note)
+        if written := haproxy.write_configuration(files):
+            self._observer.note(written)
         self._check_here()
 
     def _check_here(self) -> None:

@@ -70,6 +70,7 @@ def setup(
     added to that cluster. If the HOSTs already have files there, the script only runs `kingbus config apply --start`.
     """
     with needs_node_extra():
+        from kingbus_node.cli.setup import haproxy
         from kingbus_node.cli.setup import hosts as parts
         from kingbus_node.cli.setup.scripts import INSTALL_SCRIPT, Scripts
         from kingbus_node.cluster.transport.certificates import CertificatesError
@@ -134,6 +135,8 @@ def setup(
             files = ClusterFiles(directory)
             scripts = Scripts(files, known, hosts, shared)
             commands = scripts.write()
+            if written := haproxy.write_configuration(files):
+                click.echo(printable(written))
     except (
         parts.SetupError,
         OperationError,

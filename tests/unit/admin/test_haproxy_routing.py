@@ -1,0 +1,163 @@
+"""Real HAProxy with the file of `kingbus setup`, between admin APIs whose answers the tests choose and echo servers."""
+
+from __future__ import annotations
+
+import socket
+import socketserver
+import threading
+import time
+from contextlib import ExitStack, suppress
+
+import pytest
+from support.tools import haproxy
+from unit.admin.fakes import FakeNode
+from unit.admin.servers import serving
+
+from kingbus_node.cli.setup.haproxy import configuration
+from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.util.addresses import Address
+
+
+class Echo(socketserver.ThreadingTCPServer):
+    """Greets with its address, and repeats that for each byte."""
+
+    allow_reuse_address = daemon_threads = True
+
+    def __init__(self, address):
+        super().__init__((address.host, address.port), socketserver.BaseRequestHandler)
+        self.name, self.connections = str(address), 0
+        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
+
+    def finish_request(self, request, _client):
+        self.connections += 1
+        with suppress(OSError):
+            while request.send(self.name.encode()) and request.recv(1):
+                pass
+
+    def server_close(self):
+        self.shutdown()
+        super().server_close()
+
+
+class Rig:
+    def __init__(self, stack, directory):
+        self.stack, self.ports = stack, (ReservedPort(), ReservedPort())
+        self.addresses = [Address("127.0.0.1", port.number) for port in self.ports]
+        self.source, self.other = (stack.enter_context(Echo(address)) for address in self.addresses)
+        self.nodes = [FakeNode(primary=self.source.name) for _ in range(3)]
+        self.apis = [stack.enter_context(serving(node)) for node in self.nodes]
+        text = configuration(self.addresses[::-1], [api.address for api in self.apis], tls=False)
+        self.proxy = haproxy.SourceProxy(text, directory)
+
+    def start(self, *options):
+        return self.stack.enter_context(haproxy.running(self.proxy.file, *options))
+
+    def reached(self):
+        """Return the server that a new connection reaches, "" if HAProxy closes it, or None if nothing listens."""
+        with suppress(OSError), socket.create_connection(("127.0.0.1", self.proxy.port), 10) as client:
+            return client.recv(100).decode()
+        return None
+
+    def wait_for(self, name):
+        log = self.proxy.file.with_suffix(".log")
+        wait_until(lambda: self.reached() == name, 30, f"the route to be {name!r}", found=log.read_text)
+
+    def stays_at(self, name):
+        for _ in range(20):  # five polls
+            assert self.reached() == name
+            time.sleep(0.05)
+
+    def session(self):
+        self.wait_for(self.source.name)
+        client = self.stack.enter_context(socket.create_connection(("127.0.0.1", self.proxy.port), 30))
+        assert client.recv(100).decode() == self.source.name
+        return client
+
+    def lose_quorum(self):
+        for node in self.nodes:
+            node.stale = "no quorum"
+
+
+def is_open(session):
+    with suppress(ConnectionError):
+        return bool(session.send(b"?") and session.recv(100))
+    return False
+
+
+@pytest.fixture
+def rig(tmp_path):
+    with ExitStack() as stack:
+        yield Rig(stack, tmp_path)
+
+
+def test_reload_keeps_the_route_and_newest_answer_moves_it(rig):
+    first = rig.start()
+    old = rig.session()
+    second = rig.start("-sf", str(first))
+    wait_until(lambda: "stopped" in rig.proxy.file.with_suffix(".log").read_text(), 30, f"{second} to take over")
+    new = rig.session()
+    rig.stays_at(rig.source.name)
+    assert is_open(old)
+    assert rig.other.connections == 0
+
+    vars(rig.nodes[1]).update(primary=rig.other.name, index=43)
+    rig.wait_for(rig.other.name)
+    rig.stays_at(rig.other.name)
+    wait_until(lambda: not is_open(new), 30, "the session to end")
+
+    vars(rig.nodes[2]).update(primary="unlisted:3306", index=44)
+    rig.wait_for("")
+    rig.stays_at("")
+
+
+def test_start_without_quorum_routes_nowhere_until_told(rig):
+    rig.lose_quorum()
+    rig.start()
+    rig.wait_for("")
+    rig.stays_at("")
+    assert rig.source.connections == rig.other.connections == 0
+
+    rig.proxy.route_by_hand(rig.other.name)
+    rig.wait_for(rig.other.name)
+    rig.nodes[0].stale = None
+    rig.wait_for(rig.source.name)
+    assert "not found" in rig.proxy.ask("get var proc.manual")
+
+
+def test_server_that_returns_without_quorum_gets_no_connection(rig):
+    rig.start()
+    session = rig.session()
+    rig.lose_quorum()
+    rig.proxy.wait_uninformed()
+    assert is_open(session)
+    assert rig.reached() == rig.source.name
+    time.sleep(2.1)  # idle time must not count as an absence
+    assert rig.reached() == rig.source.name
+
+    rig.source.server_close()
+    rig.wait_for("")
+    time.sleep(2.1)  # the absence that HAProxy must notice
+    with Echo(rig.addresses[0]) as returned:
+        rig.stays_at("")
+        rig.nodes[0].stale = None
+        rig.wait_for(returned.name)
+
+
+def test_without_any_node_sessions_stay_and_new_ones_need_a_person(rig):
+    rig.start()
+    session = rig.session()
+    for api in rig.apis:
+        api.stop()
+    rig.wait_for("")
+    rig.proxy.route_by_hand(rig.source.name)
+    rig.wait_for(rig.source.name)
+    assert is_open(session)
+
+
+def test_recovered_cluster_with_a_shorter_log_is_followed(rig):
+    rig.start()
+    rig.wait_for(rig.source.name)
+    for node in rig.nodes:
+        vars(node).update(primary=rig.other.name, index=1)
+    rig.wait_for(rig.other.name)

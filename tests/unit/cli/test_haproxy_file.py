@@ -1,0 +1,61 @@
+"""`cluster/haproxy.cfg` follows the directory's servers and nodes, and keeps people's edits."""
+
+from __future__ import annotations
+
+import re
+import shutil
+
+import pytest
+from support.servers.documents import blocks
+
+from kingbus_node.cli.setup.haproxy import write_configuration
+from kingbus_node.prepare.files import ClusterFiles, write_private
+
+SETTINGS = """\
+source:
+  endpoints: [db1:3306]
+  user: kingbus
+  password_file: source.password
+  failover: {mode: manual, candidates: ["CANDIDATE"], admin_user_file: admin, admin_password_file: admin.password}
+admin: {listen: "0.0.0.0:8080", token_file: token, tls: {cert: tls.crt, key: tls.key}}
+"""
+
+
+def write(directory, candidate="db2:3306", nodes=(1, 2, 3)):
+    """Give each host a whole copy, as earlier releases did, and update the file."""
+    for home in directory.glob("node-*"):
+        shutil.rmtree(home)
+    for number in nodes:
+        text = SETTINGS.replace("CANDIDATE", candidate)
+        write_private(directory / f"node-{number}.example/kingbus.yaml", text.encode())
+    return write_configuration(ClusterFiles(directory))
+
+
+def test_manual_shows_the_written_file_without_its_comments(tmp_path):
+    assert write(tmp_path)
+    (shown,) = blocks("docs/tasks/route-applications-to-the-source.md", "## Run it", "haproxy")
+    assert re.sub(r" *#.*\n", "", (tmp_path / "haproxy.cfg").read_text()).strip() == shown.strip()
+    assert write(tmp_path) is None
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_update_changes_only_servers_and_nodes(tmp_path, newline):
+    write(tmp_path)
+    file = tmp_path / "haproxy.cfg"
+    edited = file.read_text().replace("127.0.0.1:3306", ":6033").replace(" db1:3306\n", " 10.0.0.1:3306 maxconn 9\n")
+    edited += "listen reads\n  server db9:3306 db9:3306\n"
+    file.write_text(edited, newline=newline)
+    assert write(tmp_path) is None
+
+    assert "reload" in write(tmp_path, "[fd00::3]:3306", (1, 2, 4))
+
+    expected = edited.replace("db2:3306 db2:3306", "db2:3306 [fd00::3]:3306").replace("db2", "fd00::3")
+    assert file.read_text() == expected.replace("node-3", "node-4")
+
+
+def test_own_file_is_left_alone(tmp_path):
+    own = "backend source\n  server db1 db1:3306\n"
+    (tmp_path / "haproxy.cfg").write_text(own)
+    assert "haproxy.cfg.new" in write(tmp_path)
+    assert (tmp_path / "haproxy.cfg").read_text() == own
+    assert "server db2:3306" in (tmp_path / "haproxy.cfg.new").read_text()
