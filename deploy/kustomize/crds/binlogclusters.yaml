@@ -350,12 +350,13 @@ spec:
                     default:
                       from: Earliest
                   failover:
-                    description: Switchover and failover of the source. The Service <name>-source points to the current source.
+                    description: Switchover and failover of the source. The Service <name>-source points to the current source,
+                      and is deleted with the cluster.
                     type: object
                     properties:
                       mode:
                         description: 'Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail
-                          over when the source is unreachable (MySQL only).'
+                          over when the source is unreachable or its commits stand still (MySQL only).'
                         type: string
                         enum:
                         - 'Off'
@@ -404,6 +405,12 @@ spec:
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                         default: 10s
+                      stalledAfter:
+                        description: 'How long commits may stand still before automatic failover starts: at least 5s. Default:
+                          30s. Images of earlier releases do not accept it.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
                       rejoin:
                         description: 'Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has
                           no errant transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin
@@ -451,6 +458,10 @@ spec:
                           message: 'username and usernameKey exclude each other: remove one of them'
                           fieldPath: .usernameKey
                         nullable: true
+                    x-kubernetes-validations:
+                    - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
+                      message: source.failover.stalledAfter must be at least 5s
+                      fieldPath: .stalledAfter
                     default:
                       mode: 'Off'
                       candidates: []

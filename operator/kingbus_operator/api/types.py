@@ -322,10 +322,18 @@ class Rejoin(StrEnum):
 class Failover(Model):
     """Settings for switchover and failover of the source."""
 
+    RULES = (
+        Rule(
+            "!has(self.stalledAfter) || self.stalledAfter.matches('[1-9][0-9mhdw]|[5-9]s')",
+            "source.failover.stalledAfter must be at least 5s",
+            "stalledAfter",
+        ),
+    )
+
     mode: FailoverMode = Field(
         default=FailoverMode.OFF,
         description="Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail over when "
-        "the source is unreachable (MySQL only).",
+        "the source is unreachable or its commits stand still (MySQL only).",
     )
     candidates: list[Endpoint] = Field(
         default_factory=list,
@@ -341,6 +349,11 @@ class Failover(Model):
     )
     after: Duration = Field(
         default="10s", description="How long the source must be unreachable before automatic failover starts."
+    )
+    stalled_after: Duration | None = Field(
+        default=None,
+        description="How long commits may stand still before automatic failover starts: at least 5s. Default: 30s. "
+        "Images of earlier releases do not accept it.",
     )
     rejoin: Rejoin = Field(
         default=Rejoin.MANUAL,
@@ -466,7 +479,8 @@ class Source(Model):
     start: Start = Field(default=Start(), description="Where a new cluster starts to replicate. Immutable.")
     failover: Failover = Field(
         default=Failover(),
-        description="Switchover and failover of the source. The Service <name>-source points to the current source.",
+        description="Switchover and failover of the source. The Service <name>-source points to the current source, "
+        "and is deleted with the cluster.",
     )
 
     @property

@@ -205,6 +205,8 @@ def _source(inputs: Inputs) -> Json:
             "candidates": [address(endpoint) for endpoint in source.failover.candidates],
             "after": source.failover.after,
         }
+        if source.failover.stalled_after is not None:  # older nodes reject the key
+            failover["stalled_after"] = source.failover.stalled_after
         if source.failover.rejoin is not Rejoin.MANUAL:  # older nodes reject the key
             failover["rejoin"] = source.failover.rejoin.lower()
         if source.failover.admin_secret_ref is not None:

@@ -43,7 +43,7 @@ def changed(after, before=None, *, reloads=True):
     [
         (ADDED, True, 0),
         (ADDED, False, 3),
-        (source(mode="Automatic", after="5s", rejoin="Rewind"), True, 0),
+        (source(mode="Automatic", after="5s", stalledAfter="1m", rejoin="Rewind"), True, 0),
         (source(candidates=[], revision=1), True, 0),
         (source(revision=1), False, 0),
         (source(adminSecretRef={"name": "admin"}), True, 3),
@@ -103,6 +103,16 @@ def test_default_rejoin_is_absent_from_the_file_and_the_digests():
     assert "rejoin" not in node_config(manual)["source"]["failover"]
     assert pod_template(manual) == pod_template(plain)
     assert node_config(clean)["source"]["failover"]["rejoin"] == "clean"
+
+
+def test_stalled_after_is_in_the_file_only_if_set():
+    plain, given = (
+        node_config(inputs(source__failover=source(**fields)["failover"]))["source"]["failover"]
+        for fields in ({}, {"stalledAfter": "1m"})
+    )
+    assert "stalled_after" not in plain
+    assert given == plain | {"stalled_after": "1m"}
+    assert not needs_restart("source.failover.stalled_after")
 
 
 def test_nodes_reload_the_keys_that_restart_no_pod_and_report_their_file():
