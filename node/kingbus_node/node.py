@@ -6,7 +6,7 @@ already started are stopped.
 
 Stop: the node reports that it is not ready, stops the source reader at a transaction boundary, transfers leadership,
 disconnects the replicas, stops the admin API and Raft, and syncs the log. A second signal ends the process at once; the
-log then recovers as after any crash.
+log then recovers as after any crash. If Kubernetes is deleting the whole cluster, the source is released before that.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import shutil
 import sys
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -41,15 +41,18 @@ from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
+from kingbus_node.failover.other_address import is_same_server
+from kingbus_node.failover.release import release_source
 from kingbus_node.failover.state import routed_server
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.healing.healer import Healer
 from kingbus_node.healing.rewind_process import NodeServices
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher
+from kingbus_node.kube.deletion import Deletion
 from kingbus_node.kube.expected_cluster import expected_cluster
 from kingbus_node.kube.leader_service import LeaderService
-from kingbus_node.kube.source_service import SourceService
+from kingbus_node.kube.source_service import Routing, SourceService
 from kingbus_node.raft.errors import ConsensusError, OutdatedLogError
 from kingbus_node.retention.controller import RetentionController, policy_of
 from kingbus_node.retention.disks import ClusterDisks
@@ -83,6 +86,7 @@ logger = logging.getLogger(__name__)
 _POLL_INTERVAL = 0.5
 _INGEST_STOP_TIMEOUT = 5.0
 _TRANSFER_TIMEOUT = 5.0
+_RELEASE_TIMEOUT = 45.0  # more than the 30 s of a DNS cache, and less than a pod's grace period
 SET_ASIDE = "log-set-aside"
 """The directory, next to the log, that keeps an outdated log while the node copies the cluster's."""
 _REPAIR_TIMEOUT = 5.0  # how long a read of a corrupt segment waits for its repair
@@ -118,6 +122,7 @@ def run(path: Path) -> int:
                 node.start()
                 sd_notify("READY=1")
                 node.wait(stop_signal, crashes)
+                node.release_if_deleted()
             except StaleDataError as error:
                 logger.warning("%s", error)
                 node.stop()
@@ -162,6 +167,8 @@ class Node:
         self._existing: ExistingArchives | None = None
         self._lease: ReadLease
         self._ingest: IngestManager
+        self._release_source: Callable[[float], None]
+        self._is_deleted = False
         self._archiver: ArchiveController | None = None
 
     @property
@@ -230,6 +237,7 @@ class Node:
         healer = Healer(
             failover.topology, NodeServices(cluster, self._supervisor.connections, errant_files, self._find)
         )
+        self._release_source = partial(release_source, failover.topology, cluster, (healer.thread, failover.thread))
         commands = AdminCommands(
             live, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings, table_filters
         )
@@ -273,7 +281,7 @@ class Node:
         self._cleanup.callback(self._watcher.stop)
         live.subscribe(partial(self._on_reload, retention))
         cluster.add_commit_listener(self._on_commit)
-        self._start_kube_services()
+        self._start_kube_services(failover)
         known.file.start()
         self._start_serving(serve_backend)
         self._users_file.problem()  # read it while it is valid, in case it is broken later
@@ -340,7 +348,7 @@ class Node:
         cluster = self._cluster
         if cluster.failure is not None or len([member for member in cluster.members() if member.role != "learner"]) < 2:
             return
-        if cluster.is_leader:
+        if cluster.is_leader and not self._is_deleted:  # a successor would make commits wait again
             try:
                 name = cluster.transfer(None, time.monotonic() + _TRANSFER_TIMEOUT)
                 logger.info("transferred leadership to %s", name)
@@ -348,9 +356,10 @@ class Node:
                 logger.warning("cannot transfer leadership: %s", error)
         cluster.suspend("the node is being stopped")
 
-    def _start_kube_services(self) -> None:
+    def _start_kube_services(self, failover: FailoverController) -> None:
         """In Kubernetes, start the threads that update the leader and source Services while this node leads."""
-        for service in (LeaderService.in_pod(), SourceService.in_pod(self._routed_server)):
+        routing = Routing(self._routed_server, failover.identified_ip, partial(is_same_server, failover.topology))
+        for service in (LeaderService.in_pod(), SourceService.in_pod(routing)):
             if service is not None:
                 self._cleanup.callback(service.thread.stop)
                 service.thread.start()
@@ -445,6 +454,14 @@ class Node:
                 raise StaleDataError(f"{failure}. This node restarts with an empty log and copies the leader's")
             if failure is not None:
                 raise FatalError(f"cannot write to the log: {failure}")
+
+    def release_if_deleted(self) -> None:
+        """Release the source if this pod is stopping because its whole cluster is being deleted."""
+        deadline, deletion = time.monotonic() + _RELEASE_TIMEOUT, Deletion.in_pod()
+        self._is_deleted = deletion is not None and deletion.confirm(deadline)
+        if self._is_deleted:
+            logger.warning("the cluster is being deleted, with the source's Service: point applications at the source")
+            self._release_source(deadline)
 
     def _clear_old_log(self) -> None:
         """Delete the log that was set aside once this node votes again, or needs the space to catch up."""

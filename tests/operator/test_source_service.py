@@ -1,10 +1,11 @@
-"""The Service `<name>-source` against a real API server: DNS failures, the nodes' rights, and SourceRoutable."""
+"""The Service `<name>-source` against a real API server: its route, deletion, the nodes' rights, and SourceRoutable."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from contextlib import contextmanager
+import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,8 +15,9 @@ from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.kube.api import ServiceApi
-from kingbus_node.kube.source_service import SourceService, resolve
+from kingbus_node.kube.api import ApiError, ServiceApi
+from kingbus_node.kube.deletion import Deletion
+from kingbus_node.kube.source_service import Routing, SourceService
 from kingbus_node.util.addresses import Address
 from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.resources import path
@@ -25,6 +27,7 @@ FAILS_OVER = with_field(
     minimal_cluster(replicas=1), "spec.source.failover", {"mode": "Manual", "candidates": [{"host": "db2"}]}
 )
 DB1, DB2 = Address("db1.test", 3306), Address("db2.test", 3306)
+A, B, V6 = "192.0.2.1", "192.0.2.2", "2001:db8::1"
 
 
 @pytest.fixture
@@ -48,74 +51,116 @@ def slices(namespace, tmp_path, monkeypatch):
 
 
 class Leader:
-    """Drives a SourceService, and answers its DNS queries."""
+    """Drives a SourceService, and answers its questions to DNS and to the failover controller."""
 
     def __init__(self, slices, monkeypatch):
         self.slices = slices
-        self._state = self._seen = (None, None)
-        self._rounds = 0
+        self.source = self.identified = self.also_at = None
+        self._names = fake_dns(monkeypatch)
         self._term = 0
-        self._getaddrinfo = socket.getaddrinfo
-        monkeypatch.setattr(socket, "getaddrinfo", self._resolve)
-        monkeypatch.setattr("kingbus_node.kube.source_service.resolve", self._count_round)
 
-    def _where(self):
-        self._seen = self._state
-        return self._seen[0]
+    def service(self):
+        routing = Routing(lambda: self.source, lambda _: self.identified, lambda _, ip: ip == self.also_at)
+        return SourceService(self.slices, "orders-source", routing)
 
-    def _count_round(self, server):
-        self._rounds += 1
-        return resolve(server)
-
-    def _resolve(self, host, port, *args, **kwargs):
-        if host.endswith(".test"):
-            host = self._seen[1]
-            if isinstance(host, int):
-                raise socket.gaierror(host, "injected")
-        return self._getaddrinfo(host, port, *args, **kwargs)
-
-    @contextmanager
-    def elected(self):
-        """Run the SourceService of a newly elected leader, which has no cached state."""
+    def routes(self, source, dns, identified=None, also_at=None):
+        """Return the slice's addresses after a round of a new leader, to which DNS gives these addresses or error."""
+        self.source, self.identified, self.also_at = source, identified, also_at
+        self._names.update({DB1.host: dns, DB2.host: dns})
         self._term += 1
-        thread = SourceService(self.slices, "orders-source", self._where).thread
-        thread.start()
-        thread.set_term(FakeLeaderTerm(MemoryLog(), self._term))
-        try:
-            yield
-        finally:
-            thread.stop()
+        self.service()._sync(source, identified, self._term)
+        return self.addresses()
 
-    def routes(self, source, dns):
-        """Return the slice's addresses after a full sync in which DNS returns this address or error."""
-        self._state = source, dns
-        before = self._rounds
-        # The next round may have read the former state already.
-        wait_until(lambda: self._rounds >= before + 3, 60, "a whole round")
+    def addresses(self):
         return [one["addresses"][0] for one in self.slices.get("orders-source").get("endpoints") or []]
 
 
-def test_dns_outage_keeps_address_of_current_source_only(slices, monkeypatch):
-    leader = Leader(slices, monkeypatch)
-    with leader.elected():
-        assert leader.routes(DB1, "192.0.2.1") == ["192.0.2.1"]
-        assert leader.routes(DB1, socket.EAI_AGAIN) == ["192.0.2.1"]
-        assert leader.routes(DB1, socket.EAI_FAIL) == ["192.0.2.1"]
-    with leader.elected():
-        assert leader.routes(DB1, socket.EAI_AGAIN) == ["192.0.2.1"], "a new leader keeps it too"
-        assert leader.routes(DB2, socket.EAI_AGAIN) == [], "applications must not reach the former source"
-        assert leader.routes(DB2, "192.0.2.2") == ["192.0.2.2"]
-        assert leader.routes(DB2, socket.EAI_NONAME) == [], "its pod is gone"
-        assert leader.routes(DB2, socket.EAI_AGAIN) == []
-        assert leader.routes(DB2, "192.0.2.3") == ["192.0.2.3"]
-        assert leader.routes(None, socket.EAI_AGAIN) == [], "no server takes writes"
-        assert leader.routes(DB2, "192.0.2.3") == ["192.0.2.3"]
-        assert leader.routes(DB2, socket.EAI_AGAIN) == ["192.0.2.3"]
+def fake_dns(monkeypatch):
+    """Return a dictionary that answers for the names in `.test`, with a list of addresses or an error number."""
+    names, real = {}, socket.getaddrinfo
+
+    def getaddrinfo(host, *args, **kwargs):
+        answer = names[host] if host.endswith(".test") else [host]
+        if isinstance(answer, int):
+            raise socket.gaierror(answer, "injected")
+        return [found for one in answer for found in real(one, *args, **kwargs)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    return names
+
+
+def test_address_is_added_only_if_identified_and_kept_while_it_is_the_sources(slices, monkeypatch):
+    routes = Leader(slices, monkeypatch).routes
+    assert routes(DB1, [A]) == [], "DNS alone adds no address"
+    assert routes(DB1, [B], identified=A) == [A]
+    assert routes(DB1, [A]) == [A], "a failed poll or a new leader takes no route away"
+    assert routes(DB1, socket.EAI_AGAIN) == routes(DB1, socket.EAI_FAIL) == [A]
+    assert routes(DB1, [B]) == [], "its pod was replaced, and another may get the old address"
+    assert routes(DB1, [A]) == []
+    for source, dns in ((DB1, socket.EAI_NONAME), (DB2, socket.EAI_AGAIN), (DB2, [A]), (None, [A])):
+        assert routes(DB1, [A], identified=A) == [A]
+        assert routes(source, dns) == []
+
+    assert routes(DB1, [A, V6], identified=V6) == [], "the records of a dual-stack name may be of different pods"
+    assert routes(DB1, [A, B, V6], identified=V6, also_at=B) == [B]
+    assert routes(DB1, [A, B, V6], identified=V6) == [B]
+
     # A leader of an earlier release routes to another server, and does not know the annotation.
-    endpoints = [{"addresses": ["192.0.2.1"], "conditions": {"ready": True}}]
-    slices.patch("orders-source", [{"op": "add", "path": "/endpoints", "value": endpoints}], "kingbus-leader")
-    with leader.elected():
-        assert leader.routes(DB2, socket.EAI_AGAIN) == []
+    endpoints = [{"addresses": [B], "conditions": {"ready": True}}]
+    for source, dns, kept in ((DB2, [B], [B]), (DB1, socket.EAI_AGAIN, []), (Address(DB2.host, 3307), [B], [])):
+        assert routes(DB1, [A], identified=A) == [A]
+        slices.patch("orders-source", [{"op": "add", "path": "/endpoints", "value": endpoints}], "kingbus-leader")
+        assert routes(source, dns) == kept
+
+
+def test_route_follows_the_leader_but_not_a_delayed_one(slices, monkeypatch):
+    monkeypatch.setattr("kingbus_node.kube.source_service._RESYNC_INTERVAL", 600)
+    leader = Leader(slices, monkeypatch)
+    assert leader.routes(DB1, [B], identified=A) == [A]
+    thread = leader.service().thread
+    thread.start()
+    try:
+        thread.set_term(FakeLeaderTerm(MemoryLog(), 9))
+        leader.identified = None
+        wait_until(lambda: leader.addresses() == [], 60, "the old address to go")
+        leader.identified = B
+        wait_until(lambda: leader.addresses() == [B], 60, "the new address")
+    finally:
+        thread.stop()
+    assert leader.routes(DB1, [A], identified=A) == [B]
+
+
+def test_deletion_needs_both_lost_rights_and_a_missing_service(slices, namespace, monkeypatch):
+    monkeypatch.setattr("kingbus_node.kube.deletion._COLLECTION_TIME", 0)
+    deletion, names = Deletion(replace(slices, kind="services"), "orders", "test"), fake_dns(monkeypatch)
+
+    def is_deleted(service, headless=socket.EAI_NONAME, wait=0):
+        names.update({"orders.test": service, "orders-nodes.test": headless})
+        return deletion.confirm(time.monotonic() + wait)
+
+    def delete(kind):
+        namespace.run(lambda api: api._call("DELETE", path(kind, namespace.name, "orders")))
+
+    assert not deletion.is_suspected()
+    assert not is_deleted(socket.EAI_NONAME), "DNS is wrong"
+    delete("Service")
+    assert not is_deleted(socket.EAI_NONAME), "only the Service was deleted"
+    delete("RoleBinding")
+    wait_until(lambda: is_deleted(socket.EAI_NONAME), 60, "the rights to end")
+    slices.token_file.write_text("revoked")
+    assert is_deleted(socket.EAI_NONAME)
+    assert not is_deleted([A], [B], wait=3600), "a force-deleted pod stops without waiting for caches"
+    assert not is_deleted([A]), "all pods were force-deleted"
+    assert not is_deleted(socket.EAI_AGAIN)
+
+
+def test_pod_sees_the_deletion_of_its_namespace_and_no_other(slices, namespace):
+    deletion = Deletion(replace(slices, kind="services"), "orders", "test")
+    assert not deletion.confirm(0)
+    namespace.run(lambda api: api._call("DELETE", f"/api/v1/namespaces/{namespace.name}"))
+    assert deletion.confirm(0)
+    with pytest.raises(ApiError, match="403"):
+        replace(slices, namespace="default").get_namespace()
 
 
 def test_nodes_pass_openshift_access_check_for_own_slice_only(slices, namespace):

@@ -63,13 +63,21 @@ class ServiceApi:
 
     def get(self, name: str) -> Json:
         """Return the Service or EndpointSlice called `name`. Raises ApiError."""
-        return self._call("GET", name, None)
+        return self._call("GET", self._path(name), None)
+
+    def get_namespace(self) -> Json:
+        """Return the Namespace itself. Raises ApiError."""
+        return self._call("GET", f"/api/v1/namespaces/{quote(self.namespace)}", None)
 
     def patch(self, name: str, operations: Sequence[Json], manager: str) -> Json:
         """Apply an atomic JSON patch (RFC 6902). Raises ApiError."""
-        return self._call("PATCH", f"{quote(name)}?fieldManager={quote(manager)}", operations)
+        return self._call("PATCH", f"{self._path(name)}?fieldManager={quote(manager)}", operations)
 
-    def _call(self, method: str, rest: str, body: object) -> Json:
+    def _path(self, name: str) -> str:
+        version = "api/v1" if self.kind == "services" else "apis/discovery.k8s.io/v1"
+        return f"/{version}/namespaces/{quote(self.namespace)}/{self.kind}/{quote(name)}"
+
+    def _call(self, method: str, path: str, body: object) -> Json:
         url = urlsplit(self.server)
         assert url.hostname is not None
         connection: http.client.HTTPConnection
@@ -88,8 +96,6 @@ class ServiceApi:
             if body is not None:
                 headers["Content-Type"] = "application/json-patch+json"
                 data = json.dumps(body)
-            version = "api/v1" if self.kind == "services" else "apis/discovery.k8s.io/v1"
-            path = f"/{version}/namespaces/{quote(self.namespace)}/{self.kind}/{rest}"
             try:
                 connection.request(method, path, data, headers)
                 response = connection.getresponse()

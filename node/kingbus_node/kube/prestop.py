@@ -19,6 +19,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
+from kingbus_node.kube.deletion import Deletion
 from kingbus_node.kube.leader_service import POD_NAME_LABEL
 from kingbus_node.util.pem import client_context
 from kingbus_node.util.tokens import authorization, read_token
@@ -35,6 +36,8 @@ def main(environ: Mapping[str, str] = os.environ, report: Callable[[str], object
     try:
         if _admin(environ, "GET", "/v1/status").get("role") != "leader":
             return 0
+        if (deletion := Deletion.in_pod(environ)) is not None and deletion.is_suspected():
+            return 0  # this leader releases the source. If the suspicion is wrong, SIGTERM transfers leadership
         _admin(environ, "POST", "/v1/leader/transfer", {})
     except _AdminError as error:
         report(f"could not transfer leadership: {error}\n")

@@ -1,4 +1,4 @@
-"""The pods' API permissions: get and patch their own leader Service and source EndpointSlice, and nothing else."""
+"""The pods' API permissions: get and patch their leader Service and source EndpointSlice, and get their namespace."""
 
 from __future__ import annotations
 
@@ -29,6 +29,8 @@ def role(inputs: Inputs) -> Json:
         # OpenShift's RestrictedEndpointsAdmission asks for this before it lets a pod's address into a slice. It asks
         # for `create` on updates too, and with the slice's name.
         rules.append(slice_rule | {"resources": ["endpointslices/restricted"], "verbs": ["create"]})
+        # A stopping pod asks whether its namespace is being deleted. A Role gives access to no other namespace.
+        rules.append({"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get"]})
     return manifest(inputs, f"{_GROUP}/v1", "Role", inputs.cluster.name, rules=rules)
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from kingbus_node.kube import prestop
 from kingbus_node.kube.api import ACCOUNT, ApiError, Json, ServiceApi
+from kingbus_node.kube.deletion import Deletion
 from kingbus_node.kube.leader_service import POD_NAME_LABEL
 
 
@@ -23,6 +24,7 @@ class Server(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.role = "leader"
         self.transfer = 200
+        self.service = 200
         self.selected = "orders-0"
         self.requests: list[str] = []
         self.tokens: set[str | None] = set()
@@ -51,7 +53,7 @@ class Handler(BaseHTTPRequestHandler):
         else:
             selector = {POD_NAME_LABEL: it.selected}
             it.selected = "orders-1"  # the new leader has patched it by the next poll
-            self.answer(200, {"spec": {"selector": selector}})
+            self.answer(it.service, {"spec": {"selector": selector}})
 
     def do_POST(self) -> None:
         it = self.server
@@ -94,6 +96,19 @@ def test_leader_transfers_and_waits_for_the_service_to_follow(tmp_path: Path, mo
         service = "GET /api/v1/namespaces/shop/services/orders"
         assert server.requests == ["GET /v1/status", "POST /v1/leader/transfer", service, service]
         assert server.tokens == {"Bearer secret"}
+
+
+def test_leader_of_a_deleted_cluster_stays_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with serving() as server:
+        services = ServiceApi(server.url, "shop", tmp_path / "token", None)
+        monkeypatch.setattr(ServiceApi, "in_pod", classmethod(lambda *_: services))
+        monkeypatch.setattr("socket.getfqdn", lambda: "orders-0.orders-nodes.shop.svc.example")
+        variables = environment(server, tmp_path) | {"KINGBUS_SOURCE_SERVICE": "orders-source"}
+        assert Deletion.in_pod(variables) == Deletion(services, "orders", "shop.svc.example.")
+        for status, role in ((401, "leader"), (503, "follower"), (200, "follower")):
+            server.role, server.service = "leader", status
+            assert prestop.main(variables) == 0
+            assert server.role == role
 
 
 def test_follower_does_not_transfer_leadership(tmp_path: Path) -> None:

@@ -32,6 +32,10 @@ Server-side apply needs `create` and `patch`. Objects without `delete` here are 
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices/restricted]
   verbs: [create]
+# Also for the nodes: with failover, they release the source when their namespace is deleted.
+- apiGroups: [""]
+  resources: [namespaces]
+  verbs: [get]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, create, patch]
