@@ -163,6 +163,22 @@ spec:
             description: 'They wait for a semi-sync acknowledgement, so applications cannot write. Run `kingbus status` for the cause.'
             runbook: docs/reference/alerts.md#kingbussourcecommitswaiting
 
+        - alert: KingbusSourceCommitsStalled
+          expr: max by (namespace, job, cause) (kingbus_source_commit_stall_seconds{job=~".*", cause!="acknowledgement"}) > 10
+          labels: {severity: critical}
+          annotations:
+            summary: 'Commits on the source of {{ $labels.job }} have waited for a {{ $labels.cause }} for {{ $value | humanizeDuration }}'
+            description: 'The source answers, but applications cannot write. Run `kingbus status` for the remedy.'
+            runbook: docs/reference/alerts.md#kingbussourcecommitsstalled
+
+        - alert: KingbusSourceCrashLooping
+          expr: max by (namespace, job) (kingbus_source_recent_restarts{job=~".*"}) >= 3
+          labels: {severity: critical}
+          annotations:
+            summary: 'The source of {{ $labels.job }} has restarted {{ $value }} times in 10 minutes'
+            description: 'Each restart interrupts the applications. Read its error log, or run `kingbus source promote`.'
+            runbook: docs/reference/alerts.md#kingbussourcecrashlooping
+
         - alert: KingbusSourceUnprotected
           expr: max by (namespace, job) (kingbus_source_protected{job=~".*"}) == 0
           for: 5m
