@@ -212,7 +212,8 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
         elif server.state == "down":
             yield Finding(f"{name} is down", server.error, f"Start it, or {_RETIRE_ADVICE}")
         elif server.state == "refused":
-            yield Finding(f"{name} cannot be polled", server.error, f"Fix that, or {_RETIRE_ADVICE}")
+            refill = f"If it has lost its data, run `kingbus candidates add {server.server}`"
+            yield Finding(f"{name} cannot be polled", server.error, f"Fix that, or {_RETIRE_ADVICE}. {refill}")
         elif (rejoin := server.rejoin) is not None and not rejoin.state.is_closed and rejoin.reason:
             yield Finding(f"{name} {summarize_rejoin(rejoin)}", rejoin.reason, rejoin.advice)
         elif server.errant_gtids:

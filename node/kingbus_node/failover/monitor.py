@@ -173,6 +173,9 @@ class _Poller:
                         with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
                             server.persist_fencing()
                     self._limit.adjust(server, status)
+                elif status.is_full:  # this may be the connection that is reserved for administrators
+                    server.close()
+                    server = None
                 if self._is_comparable(self._endpoint, status):
                     self.last_poll = LastPoll(
                         status, at=started, log_gtids=log_gtids, earlier_gtids=earlier_gtids, ip=self._ip

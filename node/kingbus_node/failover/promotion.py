@@ -14,6 +14,7 @@ from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, 
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
+from kingbus_node.failover.blocked_applier import BlockedApplier
 from kingbus_node.failover.faults import Kind, source_fault
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.monitor import unapplied_gtids
@@ -193,10 +194,13 @@ class PromotionRunner:
         log_gtids, started = self._topology.state.executed, time.monotonic()
         if log_gtids is None:
             raise CommandRejected("the cluster has no transactions yet")
+        applier = BlockedApplier(target, server, progress.warnings)
         while not server.await_applied(log_gtids, 1):
             self._check_current(leader_term, request)
             status = server.poll()
-            progress.wait_for(target, status.stopping)
+            is_urgent = timeout is None and not self._has_recovered(failed)  # no server can take writes
+            waiting = applier.check(status, self._topology.deadline(), may_kill=is_urgent) or status.stopping
+            progress.wait_for(target, waiting)
             is_stranded = repointer.check(leader_term, self._topology.observe(), target, status, urgent=True)
             if not is_stranded and (status.upstream is None or status.upstream.problem):
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
@@ -205,8 +209,8 @@ class PromotionRunner:
             if self._has_recovered(failed):
                 timeout = _CATCH_UP_TIMEOUT
             if timeout is not None and time.monotonic() - started > timeout:
-                if status.stopping:
-                    raise _not_ready(target, status.stopping)
+                if waiting:
+                    raise _not_ready(target, waiting)
                 missing = unapplied_gtids(status, log_gtids)
                 text = f"{request.to} is too far behind for a switchover: it lacks {missing}"
                 raise CommandRejected(f"{text}. Let it catch up and try again")
