@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
-from compatibility.versions import BEFORE_BACKUPS, FIRST, Version, VersionedNode
+from compatibility.versions import BEFORE_BACKUPS, BEFORE_UNDO, FIRST, Version, VersionedNode
 from kingbus_node.cli.app import main
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -125,9 +125,17 @@ def rewind_needs_a_leader_that_has_it(mixed: MixedCluster, leader: VersionedNode
 @_forwards("order/drain")
 def drain_needs_a_leader_that_has_it(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     # `managed` tells the command whether it has to log in itself.
-    assert call(follower, "GET", "/v1/source/primary").get("managed") is None
-    status, _ = follower.request("POST", "/v1/source/drain", {"server": _address(mixed.replica)})
-    assert status == (501 if leader.version is Version.OLD else 404)
+    managed, server = call(follower, "GET", "/v1/source/primary").get("managed"), {"server": _address(mixed.replica)}
+    status, drained = follower.request("POST", "/v1/source/drain", server)
+    if mixed.release in BEFORE_UNDO:
+        assert (managed, status) == (None, 501 if leader.version is Version.OLD else 404)
+        return
+    try:
+        assert (managed, status) == (True, 200), drained
+        assert mixed.replica.value("SELECT @@offline_mode") == 1
+    finally:
+        call(follower, "POST", "/v1/source/drain", server | {"undo": True})
+    mixed.wait_protected()
 
 
 @_forwards("order/forget_filtered")
@@ -143,7 +151,7 @@ def dismiss_errant_needs_a_leader_that_has_it(
     mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
 ) -> None:
     status, _ = follower.request("POST", "/v1/source/errant/5f0c3a9e41b7/dismiss")
-    assert status == (501 if leader is mixed.node(Version.OLD) else 404)
+    assert status == (501 if leader.version is Version.OLD and mixed.release in BEFORE_UNDO else 404)
 
 
 @_forwards("order/purge", "sql-purge/purge")

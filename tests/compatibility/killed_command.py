@@ -14,7 +14,11 @@ import sys
 
 import kingbus_node
 from kingbus_node.cli.app import main
-from kingbus_node.provision.session import Session
+
+try:
+    from kingbus_node.provision.session import Session
+except ModuleNotFoundError:  # after ba3d801
+    from kingbus_node.dbserver.dba.session import DbaSession as Session
 
 
 def kill_after(pattern: str) -> None:

@@ -1,4 +1,4 @@
-"""An automatic rewind in a cluster whose followers run a release that cannot store errant transactions."""
+"""Failovers and automatic rewinds in a cluster in which two of three nodes run a release."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from support.failover.rejoining import CHANGE, assert_equal_replica, crash, role
 from support.failover.testbed import MYSQL, FailoverEnv
 
 from compatibility.observe import TIMEOUT
-from compatibility.versions import Version, VersionedNode, cluster_of
+from compatibility.versions import BEFORE_UNDO, WITH_UNDO, Version, VersionedNode, cluster_of, earlier_ones_long
 from kingbus_node.demo.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 class HealingNode(VersionedNode):
@@ -22,18 +22,20 @@ class HealingNode(VersionedNode):
 
     def configuration(self):
         result = super().configuration()
-        if self.version is Version.OLD:
+        if self.version is Version.OLD and self.release in BEFORE_UNDO:
             failover = result["source"]["failover"]
             result["source"]["failover"] = {key: value for key, value in failover.items() if key != "rejoin"}
         return result
 
 
 @pytest.fixture
-def stage(pool, tmp_path, monkeypatch):
+def stage(pool, tmp_path, monkeypatch, release):
     def start_cluster(source, _size, settings):
         settings = settings | {"raft": {"election_timeout": "5s"}}  # the test chooses the leader
         versions = {"node-1": Version.NEW, "node-2": Version.OLD, "node-3": Version.OLD}
-        nodes = [HealingNode(source, pool.directory / name, version, settings) for name, version in versions.items()]
+        nodes = [
+            HealingNode(source, pool.directory / name, version, settings, release) for name, version in versions.items()
+        ]
         return cluster_of(pool, source, nodes).start()
 
     monkeypatch.setattr(pool, "cluster", start_cluster)
@@ -54,6 +56,39 @@ def make_leader(stage, node):
     wait_until(leads, TIMEOUT, f"{node!r} to lead", interval=0.1)
 
 
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_UNDO))
+def test_each_version_fails_over_and_reads_the_errant_transactions_that_the_other_saved(stage, tmp_path):
+    new, upgraded, old = stage.cluster.nodes
+
+    def saved(node):
+        return {record["id"] for record in node.status(local=True)["saved_errant"]}
+
+    def heal(leader):
+        make_leader(stage, leader)
+        (server, _), before = roles(stage), saved(leader)
+        crash(stage, server, CHANGE)
+        server.start()
+        wait_rejoin(stage, server, "rewound")
+        assert_equal_replica(stage, server)
+        (record,) = saved(leader) - before
+        return record
+
+    def assert_serves(node, record):
+        wait_until(lambda: record in saved(node), TIMEOUT, f"{node!r} to list {record}")
+        command(node, "source", "errant", "fetch", record, "--file", str(file := tmp_path / record))
+        assert "'unseen'" in decoded(stage.servers[0], file.read_bytes())
+
+    first = heal(upgraded)
+    make_leader(stage, new)
+    upgraded.stop()
+    upgraded.version = Version.NEW
+    assert_serves(upgraded.start(), first)
+    assert_serves(old, heal(new))
+    old.check_version()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", BEFORE_UNDO[-1:])
 def test_rewind_waits_until_a_majority_is_upgraded(stage, tmp_path):
     new, upgraded, old = stage.cluster.nodes
     make_leader(stage, new)

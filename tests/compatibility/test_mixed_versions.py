@@ -8,12 +8,12 @@ from unittest.mock import MagicMock
 
 import pytest
 from click.testing import CliRunner
-from support.servers.fixtures import _pool
+from support.servers.fixtures import Pool, _pool
 
-from compatibility.commands import SCENARIOS
+from compatibility.commands import SCENARIOS, switchover
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
-from compatibility.versions import FIRST, LATEST, RELEASES, Version, VersionedNode
+from compatibility.versions import EARLIER, RELEASES, Version, VersionedNode, earlier_ones_long
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cli.app import main
@@ -23,10 +23,7 @@ from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 
-@pytest.fixture(
-    scope="module",
-    params=[name if name in (FIRST, LATEST) else pytest.param(name, marks=pytest.mark.long) for name in RELEASES],
-)
+@pytest.fixture(scope="module", params=earlier_ones_long(RELEASES))
 def mixed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MixedCluster]:
     for pool in _pool(request, tmp_path_factory.mktemp("pool")):  # `module_pool` would outlive the first release
         yield MixedCluster(pool, request.param)
@@ -51,6 +48,16 @@ def test_other_version_completes_the_quorum_and_serves_same_bytes(mixed: MixedCl
         admin = ["--admin", f"http://127.0.0.1:{node.admin_port}", "--token-file", str(node.directory / "token")]
         waited = CliRunner().invoke(main, ["wait", condition, "--timeout", str(TIMEOUT), *admin])
         assert waited.exit_code == 0, waited.output
+    mixed.check_replication()
+
+
+@pytest.mark.parametrize("release", EARLIER)
+def test_earlier_release_leads_after_a_switchover_by_the_new_version(pool: Pool, release: str) -> None:
+    mixed = MixedCluster(pool, release)
+    old, new = mixed.node(Version.OLD), mixed.node(Version.NEW)
+    mixed.make_leader(new)
+    switchover(mixed, new, old)
+    mixed.make_leader(old)
     mixed.check_replication()
 
 

@@ -58,7 +58,8 @@ def test_openapi_schemas_keep_their_names_and_fields():
             (
                 "connection_id server_id uuid host port user version registered report_host report_port file position "
                 "index timestamp gtid_sent sent_bytes started sent_before semi_sync acks acked_file acked_position "
-                "once by_gtid last_seen error forgotten current_index tables saved_bytes saved_before"
+                "once by_gtid last_seen error forgotten current_index tables saved_bytes saved_before needs_purged "
+                "old_password"
             ),
         ),
     ],

@@ -21,9 +21,10 @@ from support.servers.adding_replicas import Shop, address
 from support.servers.archives import wait_archived
 from support.servers.chain import NO_GTIDS
 from support.servers.restoring_into import channels, user_tables
+from support.servers.undo_site import UndoSite
 
 from compatibility.observe import TIMEOUT
-from compatibility.versions import WITH_BACKUPS, released_environment
+from compatibility.versions import BEFORE_UNDO, LATEST, WITH_BACKUPS, WITH_UNDO, earlier_ones_long, released_environment
 from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, PROVISION_LOCK
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
@@ -43,13 +44,21 @@ def release(request):
     return request.param
 
 
-def kill_released(release, server, pattern, arguments, cwd=None):
-    """Run the release's CLI until it has sent a statement that matches `pattern`, and has left a journal."""
+latest_in_ci = pytest.mark.parametrize("release", earlier_ones_long(WITH_BACKUPS), indirect=True)
+
+
+def run_until(release, server, pattern, arguments, cwd=None):
+    """Run the release's CLI until it has sent a statement that matches `pattern`."""
     path = f"{server.binaries.dump.parent}{os.pathsep}{os.environ['PATH']}"
     environment = released_environment(release) | {"PATH": path}
     program = Path(__file__).with_name("killed_command.py")
     done = run(sys.executable, program, pattern, *arguments, env=environment, cwd=cwd, check=False)
     assert done.returncode == -signal.SIGKILL, done.stdout + done.stderr
+
+
+def kill_released(release, server, pattern, arguments, cwd=None):
+    """Call `run_until` for a command that leaves a journal."""
+    run_until(release, server, pattern, arguments, cwd)
     assert server.sql(f"SELECT json FROM {JOURNAL_SCHEMA}.journal")
     wait_until(lambda: server.value(f"SELECT IS_FREE_LOCK('{PROVISION_LOCK}')") == 1, TIMEOUT, "the lock to be freed")
 
@@ -60,10 +69,12 @@ class Site(Shop):
     def __init__(self, pool, server_release, release):
         self.options = NO_GTIDS if server_release == MYSQL else {}
         super().__init__(pool, server_release, options=self.options)
-        # The release dumps these rows in the order of the index, and not as they are stored.
+        # ba3d801 dumps these rows in the order of the index, and not as they are stored.
         self.source.sql(
             "CREATE TABLE shop.link (a INT, b INT, KEY (a, b))", "INSERT INTO shop.link VALUES (9, 1), (5, 2)"
         )
+        if release in WITH_UNDO:
+            self.add_wide_table("shop.scans")
         self.archive()
         if not self.is_mysql:
             keys, config = self.directory / "keys", yaml.safe_load(self.config.read_text())
@@ -75,6 +86,13 @@ class Site(Shop):
         self.backup = json.loads(run(*KINGBUS, "backup", "create", *access, "-o", "json", env=environment).stdout)["id"]
         self.source.sql("CALL shop.buy()", "FLUSH BINARY LOGS", "CALL shop.buy()")
         self.archive()
+
+    def add_wide_table(self, name):
+        """Add enough for a dump of two parts, which is stored with an outline."""
+        self.source.sql(
+            f"CREATE TABLE {name} (id INT PRIMARY KEY, body MEDIUMTEXT)",
+            *(f"INSERT INTO {name} VALUES ({number}, REPEAT('x', 500000))" for number in range(10)),
+        )
 
     def archive(self):
         if not self.is_mysql:
@@ -110,10 +128,16 @@ def test_released_backup_is_restored_and_a_killed_restore_is_finished(site, rele
         assert server.sql("SELECT status FROM information_schema.events") == [("ENABLED",)]
         assert server.sql(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") == []
 
+    def restore(**options):
+        assert ("not compared" in " ".join(site.restore(server, **options))) == (release in BEFORE_UNDO)
+
+    if release in WITH_UNDO:
+        stored = {path.name for path in (site.directory / "bucket/backup-parts").iterdir()}
+        assert stored >= {f"{site.backup}.{part}.00000000" for part in ("fingerprints", "outline")}
     assert f"Backup {site.backup} restores" in run(*KINGBUS, "archive", "verify", "--config", site.config).stdout
     kill_released(release, server, LOADING, arguments)
     assert site.restore(server, dry_run=True).dump.name == site.backup
-    assert "not compared" in " ".join(site.restore(server))
+    restore()
     assert_restored()
 
     server.sql("SET sql_log_bin = 0", "DROP DATABASE shop")
@@ -123,12 +147,14 @@ def test_released_backup_is_restored_and_a_killed_restore_is_finished(site, rele
     assert_restored()
 
     server.sql("SET sql_log_bin = 0", "DROP DATABASE shop")
-    assert "not compared" in " ".join(site.restore(server, tables=["shop.orders"]))
+    restore(tables=["shop.orders"])
     assert user_tables(server) == {"shop.orders": user_tables(site.source)["shop.orders"]}
     environment = released_environment(release, site.environment)
-    assert "Use a new server" in run(*site.command(server), env=environment, check=False).stderr
+    refusal = "Use a new server" if release in BEFORE_UNDO else "has only shop.orders, from an earlier restore"
+    assert refusal in run(*site.command(server), env=environment, check=False).stderr
 
 
+@latest_in_ci
 @pytest.mark.parametrize("pattern", [pytest.param(LOADING, id="loading"), pytest.param(REPLICATING, id="replicating")])
 def test_killed_replicas_add_is_finished(site, release, pool, pattern):
     server = pool.server(site.release, {**site.options, "server-id": 70, "max-allowed-packet": "16M"})
@@ -146,7 +172,7 @@ def test_killed_replicas_add_is_finished(site, release, pool, pattern):
     site.archive()
 
 
-@pytest.mark.long(but="mariadb-ba3d801")
+@pytest.mark.long(but=f"mariadb-{LATEST}")
 def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool, tmp_path):
     config, bucket = tmp_path / "kingbus.yaml", tmp_path / "bucket"
     access = ["--config", config, "--defaults-file", site.login]
@@ -161,11 +187,8 @@ def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool
 
     site.source.sql("ALTER TABLE shop.link ADD id SERIAL PRIMARY KEY")
     try:
-        # A dump of two parts is stored with an outline, which the release does not know.
-        site.source.sql(
-            "CREATE TABLE shop.wide (id INT PRIMARY KEY, body MEDIUMTEXT)",
-            *(f"INSERT INTO shop.wide VALUES ({number}, REPEAT('x', 500000))" for number in range(10)),
-        )
+        if release in BEFORE_UNDO:
+            site.add_wide_table("shop.wide")
         site.archive()
         shutil.copytree(site.directory / "bucket", bucket, ignore=shutil.ignore_patterns(".*"))  # to prune a copy
         config.write_text(site.config.read_text().replace(str(site.directory / "bucket"), str(bucket)))
@@ -175,7 +198,8 @@ def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool
         site.archive()
     spare = pool.server(site.release, site.options)
     verified = new("backup", "verify", "--into", address(spare))
-    assert (verified["backup"], [line.split()[1] for line in verified["differences"]]) == (site.backup, ["shop.link"])
+    differing = ["shop.link"] if release in BEFORE_UNDO else []
+    assert (verified["backup"], [line.split()[1] for line in verified["differences"]]) == (site.backup, differing)
     spare.kill()
 
     listed = json.loads(old("backup", "list", "--config", config, "-o", "json"))["backups"]
@@ -189,6 +213,7 @@ def test_release_lists_verifies_loads_and_prunes_new_backups(site, release, pool
     assert left == [f"{made}.{part}" for part in ("00000000", "00000001", "fingerprints.00000000", "outline.00000000")]
 
 
+@latest_in_ci
 @pytest.mark.parametrize("server_release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
 def test_killed_rewind_and_rebuild_are_finished(pool, tmp_path, release, server_release):
     stage = start_stage(pool, server_release, tmp_path)
@@ -206,3 +231,22 @@ def test_killed_rewind_and_rebuild_are_finished(pool, tmp_path, release, server_
             assert_equal_replica(stage, server)
     finally:
         stage.close()
+
+
+@pytest.mark.parametrize("release", WITH_UNDO)
+@pytest.mark.parametrize("server_release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
+def test_killed_undo_is_finished_and_the_release_does_not_repeat_it(pool, release, server_release):
+    site = UndoSite.start(pool, server_release).emptied()
+    site.run("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3), (4), (5)")
+    names = site.mistake("DELETE FROM t")
+    arguments = site.arguments(*names, "--yes", "--batch-rows=2", "-o", "json")
+    run_until(release, site.source, "^COMMIT AND NO CHAIN", arguments)
+    sessions = "SELECT 1 FROM information_schema.PROCESSLIST WHERE user = 'root' AND id <> CONNECTION_ID()"
+    wait_until(lambda: not site.source.sql(sessions), TIMEOUT, "the killed command's sessions to end")
+
+    site.run("DELETE FROM t")  # now only the record in the binlog tells what was undone
+    assert site.undo(*names)["rows_undone_before"] == 2
+    assert site.run("SELECT id FROM t ORDER BY id") == [(1,), (2,), (3,)]
+    with site.unchanged():
+        repeated = json.loads(run(*KINGBUS, *arguments, env=released_environment(release)).stdout)
+    assert repeated["rows_undone_before"] == 5

@@ -12,7 +12,7 @@ from support.servers.installed import contents, machine, starts
 from support.servers.reader import Reader
 from support.servers.shell import Shell
 
-from compatibility.versions import LATEST, RELEASES, released_code
+from compatibility.versions import BEFORE_UNDO, WITH_BACKUPS, WITH_UNDO, earlier_ones_long, released_code
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import connect
 
@@ -24,19 +24,43 @@ def shell(pool: Pool, tmp_path: Path):
     shell.end()
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.long(but=LATEST)
-def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Shell, release: str) -> None:
+def install(shell: Shell, release: str) -> tuple[Reader, str, Path, Path]:
+    """Set up one node with the release's commands. Return the reader, the host, `cluster/` and its /etc/kingbus."""
     reader, host = Reader(shell, db1=shell.source), f"{shell.network}1"
     cluster, etc = shell.directory / "cluster", machine(shell, 1) / "etc/kingbus"
     etc.mkdir(parents=True)
     (machine(shell, 1) / "release").write_text(str(released_code(release)))
     as_released = "export PYTHONPATH=$(cat machines/*/release)\n"
-    setup = "source prepare db1:3306\nkingbus setup {}" if release == LATEST else f"setup {{}} {shell.create_account()}"
+    prepares = release in WITH_BACKUPS
+    setup = "source prepare db1:3306\nkingbus setup {}" if prepares else f"setup {{}} {shell.create_account()}"
     printed = reader.type(f"{as_released}kingbus {setup.format(host)}").rpartition(":\n\n")[2]
     reader.type(as_released + printed)
+    return reader, host, cluster, etc
 
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_UNDO))
+def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell, release: str) -> None:
+    reader, host, cluster, etc = install(shell, release)
+    shared, files = cluster / "kingbus.yaml", set(cluster.rglob("*"))
+    shared.write_text(shared.read_text() + "storage: {retention: {max_age: 90d}}\n")
+    (cluster / "repl.password").write_text("changed")
+    reader.type(f"kingbus setup {host}\n. cluster/env\nkingbus config apply")
+    assert "90d" in (etc / "kingbus.yaml").read_text()
+    connect(3306, host=host, user="repl", password="changed").close()
+    assert files <= set(cluster.rglob("*"))
+
+    shared.write_text(shared.read_text().replace("90d", "91d"))
+    reader.type("PYTHONPATH=$(cat machines/*/release) kingbus config apply")
+    assert "91d" in (etc / "kingbus.yaml").read_text()
+    assert starts(shell) == [1]
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", BEFORE_UNDO)
+@pytest.mark.long(but=BEFORE_UNDO[-1])
+def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Shell, release: str) -> None:
+    reader, host, cluster, etc = install(shell, release)
     own = cluster / host / "kingbus.yaml"
     own.write_text(own.read_text() + "# The auditors want 90 days\nstorage: {retention: {max_age: 90d}}\n")
     (cluster / host / "repl.password").write_text("changed")

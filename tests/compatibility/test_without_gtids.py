@@ -7,7 +7,7 @@ from support.servers.chain import NO_GTIDS, Chain
 from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, has_copied_log, local_status, verify_log
-from compatibility.versions import BEFORE_BACKUPS, WITH_BACKUPS, Version, VersionedNode, cluster_of
+from compatibility.versions import BEFORE_BACKUPS, WITH_BACKUPS, Version, VersionedNode, cluster_of, earlier_ones_long
 from kingbus_node.demo.waiting import wait_until
 
 
@@ -47,7 +47,7 @@ def test_source_is_refused_until_all_nodes_are_upgraded_and_none_can_go_back(poo
     assert not old.is_ready()
 
 
-@pytest.mark.parametrize("release", WITH_BACKUPS)
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_BACKUPS))
 def test_released_log_without_gtids_is_continued_through_a_rolling_upgrade(pool, release):
     source = pool.server(MYSQL, NO_GTIDS)
     workload = Workload(source).create()

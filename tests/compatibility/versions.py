@@ -7,12 +7,13 @@ import os
 import shutil
 import subprocess
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
 from pathlib import Path
 
+import pytest
 from support.paths import ROOT
 from support.servers.fixtures import Pool
 from support.servers.nodes import ClusterProcess, NodeProcess
@@ -27,12 +28,17 @@ RELEASES = {
     "531b651": "531b6517ced73562a5d618c73cd399ea0c357f1e",
     "aecb160": "aecb160266e0c48a08fa4541e116fcb665ee2962",
     "ba3d801": "ba3d8019bbbe5f05dab712f77da91025ee6a73dd",
+    "40b5b9f": "40b5b9fd89bce625d84e4d1caeaac2746898325a",
 }
 """The commit of each release, oldest first."""
-FIRST, *_, LATEST = RELEASES
+*EARLIER, LATEST = RELEASES
+FIRST = EARLIER[0]
 BEFORE_BACKUPS = ("531b651", "aecb160")
 """The releases that also lack sources without GTIDs, table filters, and the commands that fill or rewind a server."""
 WITH_BACKUPS = tuple(release for release in RELEASES if release not in BEFORE_BACKUPS)
+BEFORE_UNDO = (*BEFORE_BACKUPS, "ba3d801")
+"""The releases that also lack fingerprints, drains, automatic rewinds, groups, and one shared file in `cluster/`."""
+WITH_UNDO = tuple(release for release in RELEASES if release not in BEFORE_UNDO)
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
 # The version number does not tell the two trees apart. This is the only change to the released code: a process that
@@ -49,6 +55,11 @@ class Version(StrEnum):
     @property
     def other(self) -> Version:
         return Version.NEW if self is Version.OLD else Version.OLD
+
+
+def earlier_ones_long(releases: Iterable[str]) -> list[object]:
+    """Return `releases` as test parameters, of which CI runs only `LATEST`."""
+    return [pytest.param(name, marks=pytest.mark.long) if name in EARLIER else name for name in releases]
 
 
 def released_code(release: str) -> Path:

@@ -6,7 +6,7 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
-from compatibility.versions import Version, VersionedNode, cluster_of
+from compatibility.versions import BEFORE_UNDO, Version, VersionedNode, cluster_of
 from support.servers.followed_group import FollowedGroup
 from support.servers.groups import GALERA_DOMAIN, GaleraCluster, ReplicationGroup
 
@@ -178,9 +178,9 @@ def source_of(node) -> dict:
 
 
 def upgraded_node(pool, address, member, then=None) -> VersionedNode:
-    """Let the latest release read all of `member`, and upgrade its node. `then`: where the address leads afterwards."""
+    """Let a release without groups read all of `member`, and upgrade it. `then`: where the address leads next."""
     source = SimpleNamespace(port=address.port, public_key=None)
-    node = VersionedNode(source, pool.directory / "upgraded", Version.OLD, {})
+    node = VersionedNode(source, pool.directory / "upgraded", Version.OLD, {}, BEFORE_UNDO[-1])
     cluster_of(pool, source, [node]).start()
     wait_until(lambda: node.executed_gtids() == executed_gtids(member), 60, "the release to read", found=node.log_tail)
     node.stop()
