@@ -148,10 +148,14 @@ def _needs_no_command(rejoin: AutomaticRejoin) -> bool:
 
 def reported_candidates(seen: Observation) -> Iterator[Candidate]:
     """Yield the candidates, without advice to run a rewind that is due, is running or was refused."""
+    promotion = seen.metadata.promotion
     for candidate in seen.candidates():
         endpoint = Address.parse(candidate.server)
+        is_switching = promotion is not None and promotion.to == candidate.server in seen.metadata.next_sources
         rejoin = _rejoin(seen, endpoint) if candidate.reasons and seen.poll(endpoint).current is not None else None
-        if rejoin is not None and _needs_no_command(rejoin):
+        if is_switching and candidate.reasons and (status := seen.poll(endpoint).current) and not status.stopping:
+            yield replace(candidate, reasons=["is becoming the source"])  # which has stopped its replication
+        elif rejoin is not None and _needs_no_command(rejoin):
             yield replace(candidate, reasons=[summarize_rejoin(rejoin)])
         else:
             yield candidate
