@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import re
 import shutil
+from types import SimpleNamespace
 
 import pytest
 from support.servers.documents import blocks
+from unit.admin.fakes import FakeNode
+from unit.admin.servers import serving
 
+from kingbus_node.admin.server import AdminServer
+from kingbus_node.cli.client import AdminClient
+from kingbus_node.cli.passwords_run import _warn_of_checks_with_token
 from kingbus_node.cli.setup.haproxy import write_configuration
 from kingbus_node.prepare.files import ClusterFiles, write_private
 
@@ -59,3 +65,14 @@ def test_own_file_is_left_alone(tmp_path):
     assert "haproxy.cfg.new" in write(tmp_path)
     assert (tmp_path / "haproxy.cfg").read_text() == own
     assert "server db2:3306" in (tmp_path / "haproxy.cfg.new").read_text()
+
+
+def test_rotation_warns_only_of_nodes_whose_checks_need_the_token(monkeypatch):
+    notes, routes = [], AdminServer.routes
+    with serving(FakeNode()) as new:
+        monkeypatch.setattr(AdminServer, "routes", lambda self: [one for one in routes(self) if one.path != "/route"])
+        with serving(FakeNode()) as old:
+            apis = {"new": new, "old": old}
+            clients = {name: AdminClient([f"http://{api.address}"], None, None, 30) for name, api in apis.items()}
+            _warn_of_checks_with_token(SimpleNamespace(clients=lambda: clients), SimpleNamespace(note=notes.append))
+    assert [note.split()[1] for note in notes] == ["old"]

@@ -16,7 +16,6 @@ from kingbus_node.util.addresses import Address
 _TEMPLATE: Final = """\
 # Kingbus updates the `server` lines and `servers=`, and keeps your other edits.
 global
-  set-var proc.started date(0,ms)
   set-var proc.heard int(0)
 
 defaults
@@ -31,7 +30,7 @@ frontend applications
   bind 127.0.0.1:3306
   # After a start, wait for the nodes' first answers.
   tcp-request inspect-delay 1s
-  tcp-request content accept if { date(0,ms),sub(proc.started) gt 1000 } || WAIT_END
+  tcp-request content accept if { date(0,ms),sub(proc.started) gt 500 } || { var(proc.manual) -m found } || WAIT_END
   default_backend source
 
 backend source
@@ -39,7 +38,9 @@ backend source
   tcp-request content set-var(proc.tried,ifnotset) date(0,ms)
   tcp-response content unset-var(proc.tried)
   acl lost date(0,ms),sub(proc.tried) gt 2000
-  use-server %[var(proc.source)] if !lost { nbsrv(nodes) gt 0 } || { var(proc.manual) -m found }
+  acl informed nbsrv(nodes) gt 0
+  acl informed stopping
+  use-server %[var(proc.source)] if informed !lost || { var(proc.manual) -m found }
   option httpchk
   http-check send uri /keep hdr name %[srv_name]
   default-server check addr 127.0.0.1 port 8079 inter 200ms fastinter 50ms downinter 100ms rise 1
@@ -60,6 +61,7 @@ listen nodes
   acl knows res.hdr(kingbus-index) -m found
   acl newest res.hdr_val(kingbus-index),sub(proc.index) ge 0
   acl newest date,sub(proc.heard) gt 10
+  http-response set-var(proc.started,ifnotset) date(0,ms)
   http-response allow unless knows newest
   http-response set-var(proc.source) res.hdr(kingbus-source)
   http-response set-var(proc.index) res.hdr_val(kingbus-index)
