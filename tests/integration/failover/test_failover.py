@@ -70,30 +70,39 @@ def test_killed_source_triggers_automatic_failover(begin: Callable[..., Failover
     assert ledger.lost_commits(other) == []
 
 
-def test_no_automatic_failover_while_candidate_reaches_source(begin: Callable[..., FailoverEnv], mysql: str) -> None:
+def wait_failover_delayed(stage: FailoverEnv) -> None:
+    """Wait until `after` has passed twice, and the leader is waiting for `stalled_after`, which is an hour."""
+
+    def seconds_left() -> float:
+        return (stage.cluster.wait_leader().status()["next_failover"] or {}).get("seconds") or 0
+
+    wait_until(lambda: 3000 < seconds_left() < 3594, 90, "the longer countdown", interval=0.2)
+
+
+def test_failover_waits_longer_while_candidate_reaches_source(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     """The nodes are partitioned from the source but the candidate is not, so the fault is in the network."""
-    stage = begin(mysql, mode="automatic")
+    stage = begin(mysql, mode="automatic", failover={"stalled_after": "1h"})
     source = stage.servers[0]
     stage.proxy(source).admits = b"kingbus_probe"
     stage.proxy(source).cut_now()
-    wait_unprotected_reason(stage, "reaches it: check the network")
+    wait_failover_delayed(stage)
     wait_until(lambda: stage.view().get("open", True) is None, 60, "it to be called neither open nor closed")
     assert source.value("SELECT @@read_only") == 0
     stage.proxy(source).admits = b""
     stage.wait_protected()
-    assert stage.source() is source
+    assert stage.wait_source() is source
 
 
-def test_no_automatic_failover_when_source_refuses_login(begin: Callable[..., FailoverEnv], mysql: str) -> None:
-    """An administrator has changed a password."""
-    stage = begin(mysql, mode="automatic")
+def test_failover_waits_longer_when_the_accounts_are_locked(begin: Callable[..., FailoverEnv], mysql: str) -> None:
+    stage = begin(mysql, mode="automatic", failover={"stalled_after": "1h"})
     source = stage.servers[0]
     lock, unlock = (
         [f"ALTER USER {one}@'%' ACCOUNT {how}" for one in (ADMIN_USER, REPLICATION_USER)] for how in ("LOCK", "UNLOCK")
     )
     source.sql("SET sql_log_bin = 0", *lock)
     stage.proxy(source).cut_now()
-    wait_unprotected_reason(stage, "refuses the login")
+    wait_failover_delayed(stage)
+    assert stage.source() is source
     source.sql("SET sql_log_bin = 0", *unlock)
     stage.wait_protected()
     assert stage.source() is source
