@@ -184,8 +184,10 @@ def test_clean_undoes_nothing_and_a_rewind_gives_way_to_a_promotion(begin, relea
     with blocked_undo(stage, second) as undo:
         promote_with_retry(stage, third)
         assert stage.wait_source() is third
+        wait_until(lambda: not undo & sessions(second, "TRUE"), 30, "the ended process's session to be killed")
+        set_rejoin(stage, "clean")  # the next attempt would wait for the row too, and keep the healer busy
         wait_rejoin(stage, first, "rejoined")
-        wait_for_undo(second, other_than=undo)  # the ended process's session would still hold the server's lock
+        set_rejoin(stage, "rewind")
         # What an administrator does to a server that has rejoined stays, while another one is rewound.
         write_errant(first, "STOP REPLICA", "RESET REPLICA ALL", CHANGE)
     wait_rejoin(stage, second, "rewound")

@@ -39,6 +39,7 @@ from support.servers.repeating import repeating
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.markers import PROVISION_LOCK, Mark
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.inversion.obstacles import Obstacle
@@ -490,8 +491,9 @@ def test_replica_of_the_source_is_moved_to_the_cluster(stage):
 @pytest.mark.long(but=MARIADB)
 def test_candidate_is_refused_during_its_promotion(stage):
     old, new = roles(stage)
-    with closing(new.connect()) as blocker, ThreadPoolExecutor() as pool:
-        blocker.query(f"LOCK TABLES {TABLE} READ")  # the promotion waits for the applier
+    # A failover kills no session of the cluster's own accounts.
+    with closing(new.connect(user=ADMIN_USER, password=ADMIN_PASSWORD)) as blocker, ThreadPoolExecutor() as pool:
+        blocker.query("FLUSH LOCAL TABLES WITH READ LOCK")  # the promotion waits for the applier
         old.sql(f"INSERT INTO {TABLE} (count) VALUES (0)")
         old.kill()
         promoting = pool.submit(promote_with_retry, stage, new)

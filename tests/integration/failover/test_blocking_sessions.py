@@ -1,0 +1,80 @@
+"""Sessions that stand in the way of a failover: a reader's on the candidate, and a full pool's."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing, suppress
+
+import pymysql
+import pytest
+from support.failover.healing import with_table
+from support.failover.rejoining import CHANGE, TABLE, roles
+from support.failover.testbed import MARIADB, MYSQL, CommandRefused, wait_unprotected_reason
+from support.servers.repeating import repeating
+
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.waiting import wait_until
+
+BOTH = pytest.mark.parametrize("release", [MYSQL, MARIADB])
+LIMIT = 20
+
+
+@pytest.mark.parametrize(
+    ("release", "switchover"),
+    [(MYSQL, False), (MARIADB, True), pytest.param(MYSQL, True, marks=pytest.mark.long)],
+)
+def test_reader_that_blocks_the_applier_is_named_and_only_a_failover_kills_it(begin, release, switchover):
+    stage = with_table(begin(release, nodes=1, options={"performance-schema": "ON"} if release == MYSQL else {}))
+    source, candidate = roles(stage)
+    with candidate.connect(user=APPLICATION) as report, candidate.connect(user=APPLICATION) as idle:
+        report.begin()
+        report.query(f"SELECT * FROM {TABLE}")
+        named = f"session {report.thread_id()} ({APPLICATION}@"
+        source.sql(f"ALTER TABLE {TABLE} ADD extra INT")
+        if switchover:
+            with pytest.raises(CommandRefused) as refusal:
+                stage.promote(candidate)
+            assert named in str(refusal.value)
+            report.query("DO 0")
+
+        source.kill()
+        wait_unprotected_reason(stage, "cannot poll")
+        assert f"killed {named}" in str(stage.promote(candidate)["warnings"])
+        assert f"killed {named}" in stage.cluster.nodes[0].log.read_text()
+        idle.query(f"UPDATE {TABLE} SET extra = 1")
+
+
+@BOTH
+def test_administrator_gets_in_after_the_leader_has_restarted_beside_a_full_pool(begin, release):
+    stage = with_table(begin(release, nodes=1))
+    (node,), source = stage.cluster.nodes, stage.servers[0]
+    with source.connect() as observer, observer.cursor() as cursor:
+
+        def value(query):
+            cursor.execute(query)
+            return cursor.fetchone()[0]
+
+        def administrator_gets_in():
+            with suppress(pymysql.OperationalError):
+                return source.value("SELECT 1")
+
+        with ExitStack() as stack:
+            pool = []
+
+            def take_free_slots():
+                with suppress(pymysql.OperationalError):
+                    while True:
+                        pool.append(stack.enter_context(closing(source.connect(user=APPLICATION))))
+
+            node.kill()
+            cursor.execute("SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'")
+            for (dump,) in cursor.fetchall():  # its slot must not become free later
+                with suppress(pymysql.MySQLError):
+                    cursor.execute(f"KILL {dump}")
+            cursor.execute(f"SET GLOBAL max_connections = {LIMIT}")
+            with repeating(take_free_slots, 0.2):
+                wait_until(lambda: len(pool) == LIMIT - 1, 60, "the pool to fill the server")
+                node.start()
+                pool[0].query(CHANGE)
+                stage.wait_protected()
+                wait_until(administrator_gets_in, 60, "the reserved connection")
+        wait_until(lambda: value("SELECT @@max_connections") == LIMIT, 60, "the DBA's limit to return")
