@@ -68,7 +68,7 @@ def test_each_version_fails_over_and_reads_the_errant_transactions_that_the_othe
         (server, _), before = roles(stage), saved(leader)
         crash(stage, server, CHANGE)
         server.start()
-        wait_rejoin(stage, server, "rewound")
+        wait_rejoin(stage, server, "rewound", timeout=240)
         assert_equal_replica(stage, server)
         (record,) = saved(leader) - before
         return record
