@@ -18,6 +18,8 @@ from kingbus_node.admin.openapi import document
 from kingbus_node.admin.server import AdminServer
 from kingbus_node.archive import format as archive_format
 from kingbus_node.config.schema import AdminSettings
+from kingbus_node.dbserver.semi_sync_dumps import _lock_names
+from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import FileInfo
@@ -96,3 +98,7 @@ def test_archive_object_keeps_its_stored_keys():
 def test_modules_started_by_name_keep_their_paths(module):
     """Every StatefulSet names the preStop hook, and its operator may be of another release."""
     assert importlib.util.find_spec(f"kingbus_node.{module}") is not None
+
+
+def test_named_locks_by_which_a_leader_finds_its_predecessor_keep_their_names():
+    assert (_lock_names("UUID")[0], rewind_tag("UUID")) == ("kingbus.dump.UUID.0", "kingbus.rewind.UUID")
