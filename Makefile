@@ -138,8 +138,12 @@ test-kills: venv servers ## kill, pause and partition a real cluster, comparing 
 failover: venv servers ## lose sources and leaders under load, look for missing commits, and rewind or rebuild (ARGS="--rounds 100 --release mysql-8.0")
 	$(STRESS) -m stress.failovers $(ARGS)
 
+.PHONY: hosts
+hosts: venv ## follow the README on hosts with systemd and ssh, and inject faults under a client of HAProxy (root only; ARGS="--rounds 50 --flavor mariadb")
+	PYTHONPATH=tests $(PY) -m stress.hosts $(ARGS)
+
 .PHONY: quiet
-quiet: venv servers ## run a protected source under load for an hour without faults; no client may see an error (JITTER=1 ARGS="--flavor mariadb")
+quiet: venv servers ## run a protected source under load for an hour, with harmless stalls; no client may see an error (JITTER=1 ARGS="--flavor mariadb")
 	$(STRESS) -m stress.quiet $(ARGS)
 
 .PHONY: switches

@@ -1,0 +1,175 @@
+"""The faults. Each returns once the application writes again; the run then ends partitions and boots hosts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from enum import Enum, auto
+from typing import NamedTuple
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.markers import PROVISION_LOCK
+from stress.hosts.databases import ADMINISTRATOR, APPLICATION, TABLE, connect
+from stress.hosts.rounds import Round
+from stress.hosts.site import documented
+
+_AFTER, _STALLED_AFTER = 10, 30
+"""The defaults of these settings in source.failover, in seconds."""
+_CRASH_LOOP = 3
+_OUTAGE = 12
+"""The seconds that a fault lasts if nothing is to repair it: more than `_AFTER`, and than status may stay healthy."""
+
+
+def _disk_hangs(this: Round) -> None:
+    with this.source.disk.hung():
+        this.wait_failover()
+
+
+def _disk_fills(this: Round) -> None:
+    with this.source.disk.full():
+        this.wait_failover()
+    # A server that gives up in the middle of a binlog write may be impossible to rewind.
+    rebuild, now = f"kingbus source rejoin {this.source.name} --rebuild --from {this.candidate.name}", time.monotonic()
+
+    def advises_rebuild() -> bool:
+        return any(rebuild in sample.text for sample in this.monitor.latest(now))
+
+    this.wait(lambda: advises_rebuild() or this.is_healthy(now), "a rewind or its refusal")
+    if advises_rebuild():
+        this.site.log(f"  as status advises: {rebuild}")
+        this.site.dba(f"{rebuild} --yes")
+
+
+def _source_keeps_crashing(this: Round) -> None:
+    for _ in range(_CRASH_LOOP):
+        this.source.crash()
+        this.wait_commit()
+        time.sleep(3)
+        if this.has_failed_over():
+            return
+    this.wait_failover()
+
+
+def _leader_is_cut_from_source(this: Round) -> None:
+    this.site.network.cut([this.leader], [this.source.host])
+    this.wait_commit()
+
+
+def _nodes_are_cut_from_source(this: Round) -> None:
+    this.site.network.cut(this.site.nodes, [this.source.host])
+    this.wait_failover()
+
+
+def _source_goes_silent(this: Round) -> None:
+    this.source.host.power_off()
+    this.wait_failover()
+
+
+def _source_and_leader_go_silent(this: Round) -> None:
+    this.site.network.cut([this.source.host, this.leader], this.site.hosts.values())
+    this.wait_failover()
+
+
+def _leader_leaves_a_dump(this: Round) -> None:
+    """The leader goes silent while it is sent more than a socket holds. Its dump must not prevent the next failover."""
+    with closing(connect(this.source.host.address, APPLICATION)) as connection:
+        this.site.network.cut([this.leader], this.site.hosts.values())
+        this.application.insert(connection, size=500_000)
+    time.sleep(_OUTAGE)
+    _source_goes_silent(this)
+
+
+def _leader_leaves_a_lock(this: Round) -> None:
+    """The leader goes silent while it rewinds the former source. The next one must finish that."""
+    site, former = this.site, this.source
+    site.network.cut(site.nodes, [former.host])
+    time.sleep(1)  # for errant transactions
+    _source_goes_silent(this)
+    former.host.boot()
+    former.host.run(f"systemctl start {former.unit}")  # waits for it
+    leader = site.leader()
+    with closing(connect(former.host.address, ADMINISTRATOR)) as connection:
+        site.network.heal()
+        is_locked = f"SELECT 1 FROM DUAL WHERE IS_USED_LOCK('{PROVISION_LOCK}')"
+        this.wait(lambda: connection.query(is_locked), "the rewind's lock", interval=0.02)
+        leader.power_off()
+    survivor = next(node for node in site.nodes if node is not leader)
+
+    def is_candidate() -> bool:
+        return any(server["able"] for server in (site.ask(survivor, "/v1/source/primary") or {}).get("candidates", ()))
+
+    this.wait(is_candidate, f"the next leader to rewind {former.name}", interval=1)
+
+
+def _reader_blocks_candidate(this: Round) -> None:
+    with closing(connect(this.candidate.host.address, APPLICATION)) as reader:
+        reader.query(f"LOCK TABLES {TABLE} READ")
+        this.wait_commit()
+        _source_goes_silent(this)
+
+
+def _source_returns_empty(this: Round) -> None:
+    """An empty server takes the source's address. As in a new pod, its first start sets up the application."""
+    with ThreadPoolExecutor() as threads:
+        failover = threads.submit(this.wait_failover)
+        this.source.lose_data()
+        this.source.create_application()
+        failover.result()
+    strays = this.source.sql(f"SELECT id FROM {TABLE}")
+    assert not strays, f"HAProxy has sent {len(strays)} commits to the empty server"
+    this.source.lose_data()
+    this.site.dba_with_restarts(f"kingbus candidates add {this.source.name}")
+
+
+def _follower_goes_silent(this: Round) -> None:
+    this.site.network.cut([this.follower], this.site.hosts.values())
+    time.sleep(_OUTAGE)
+
+
+def _passwords_rotate(this: Round) -> None:
+    for command in ("passwords rotate", "passwords discard"):
+        this.site.dba(documented("docs/tasks/change-a-password.md", command))
+
+
+def _quorum_is_lost(this: Round) -> None:
+    site = this.site
+    site.network.cut(site.nodes, site.nodes)
+    time.sleep(_OUTAGE)
+    setting = "rpl_semi_sync_source_enabled" if site.flavor is Flavor.MYSQL else "rpl_semi_sync_master_enabled"
+    this.source.host.run("mysql", stdin=documented("docs/tasks/take-writes-without-the-cluster.md", setting))
+    this.wait_commit()
+
+
+class Outcome(Enum):
+    UNNOTICED = auto()  # the source stays, and so does every session
+    SOURCE_STAYS = auto()
+    FAILOVER = auto()
+    LIMITED_FAILOVER = auto()  # Kingbus makes only two of these, until a source has taken commits for a minute
+
+
+class Fault(NamedTuple):
+    """`limit`: the seconds for which writes may stop."""
+
+    inject: Callable[[Round], None]
+    outcome: Outcome
+    limit: float
+
+
+FAULTS: Mapping[str, Fault] = {
+    "disk-hung": Fault(_disk_hangs, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
+    "disk-full": Fault(_disk_fills, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
+    "crash-loop": Fault(_source_keeps_crashing, Outcome.LIMITED_FAILOVER, _AFTER + 6),
+    "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
+    "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
+    "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, _AFTER + 3),
+    "source-and-leader-silent": Fault(_source_and_leader_go_silent, Outcome.FAILOVER, _AFTER + 6),
+    "dead-dump": Fault(_leader_leaves_a_dump, Outcome.FAILOVER, _AFTER + 6),
+    "dead-lock": Fault(_leader_leaves_a_lock, Outcome.FAILOVER, _AFTER + 6),
+    "blocked-applier": Fault(_reader_blocks_candidate, Outcome.FAILOVER, _AFTER + 10),
+    "empty-server": Fault(_source_returns_empty, Outcome.FAILOVER, _AFTER + 6),
+    "follower-silent": Fault(_follower_goes_silent, Outcome.UNNOTICED, 3),
+    "rotation": Fault(_passwords_rotate, Outcome.UNNOTICED, 3),
+    "quorum-lost": Fault(_quorum_is_lost, Outcome.SOURCE_STAYS, _OUTAGE + 5),
+}

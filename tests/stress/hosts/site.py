@@ -1,0 +1,135 @@
+"""Six hosts with a protected source behind HAProxy, set up as the README and the manual say."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import re
+import ssl
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+from support.paths import ROOT
+from support.servers.long_runs import Report
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.waiting import wait_until
+from stress.hosts.databases import ADMINISTRATOR, DATA, INSTALL_CLIENT, MYSQL_HOME, Database
+from stress.hosts.image import debian_image, kingbus_layer
+from stress.hosts.machines import APP, NODES, SERVERS, Disk, Host, Network
+
+_WORK_LEFT = 3
+"""The exit code of a command that has printed lines for my.cnf."""
+_OPTION_LINES = re.compile(r"my\.cnf on (\S+), and restart it:\n((?: {4}.*\n)+)")
+
+
+def documented(page: str, text: str) -> str:
+    """Return the first block of commands on a page that contains `text`."""
+    blocks = re.findall(r"^```(?:sh|sql)\n(.*?)^```", (ROOT / page).read_text(), re.M | re.S)
+    found = [block for block in blocks if text in block]
+    assert found, f"{page} has no commands with {text!r}"
+    return found[0]
+
+
+class Site:
+    """The hosts. `app` has the DBA's shell and HAProxy. `cleanup` ends everything, and first copies logs to `logs`."""
+
+    def __init__(self, flavor: Flavor, directory: Path, logs: Path, cleanup: ExitStack, log: Report) -> None:
+        self.flavor, self.logs, self.log = flavor, logs, log
+        image = debian_image(log)
+        layers = kingbus_layer(image, directory / "install"), image
+        programs = {MYSQL_HOME: ensure("mysql-8.4", log).directory / "root"} if flavor is Flavor.MYSQL else {}
+        self.network = cleanup.enter_context(closing(Network(directory.name.replace("_", "0"))))
+        disks = {name: cleanup.enter_context(closing(Disk(directory / f"{name}-disk"))) for name in SERVERS}
+        self.hosts: dict[str, Host] = {}
+        for name in (*NODES, *SERVERS, APP):
+            mounts = programs | ({DATA: disks[name].path} if name in disks else {})
+            self.hosts[name] = Host(name, self.network, directory / name, layers, mounts)
+            cleanup.callback(self.hosts[name].power_off)
+        cleanup.callback(self.save_journals)
+        self.app, self.nodes = self.hosts[APP], [self.hosts[name] for name in NODES]
+        self.servers = [Database(self.hosts[name], disks[name], flavor) for name in SERVERS]
+
+    def set_up(self) -> None:
+        """Boot and install everything. From then on, the calling thread is in the network of `app`."""
+        self.log("booting the hosts, and installing the database servers")
+        self.boot()
+        self.app.enter_network()
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(Database.install, self.servers))
+        self.servers[0].create_application()
+        self.app.run(INSTALL_CLIENT[self.flavor])
+        self.app.run("umask 077; cat > .my.cnf", stdin=f"[client]\nuser={ADMINISTRATOR}\npassword={ADMINISTRATOR}\n")
+        self.log("following the README")
+        prepare, *others = documented("README.md", "kingbus setup").splitlines()
+        mode = "automatic" if self.flavor is Flavor.MYSQL else "manual"
+        self.dba_with_restarts(f"{prepare.partition('#')[0]} --failover {mode} --rejoin rewind")
+        self.dba("\n".join(others))
+        hook = documented("docs/tasks/stop-a-database-server.md", "--print hook")
+        for server in self.servers:
+            server.host.run(hook.replace("mysql.service", server.unit))
+        self.dba("""
+            cp cluster/haproxy.cfg /etc/haproxy/
+            cp cluster/certs/ca.crt /etc/haproxy/kingbus.crt
+            systemctl start haproxy""")
+
+    def boot(self) -> None:
+        """Start the hosts that are off."""
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(Host.boot, self.hosts.values()))
+
+    def dba(self, script: str, exit_codes: tuple[int, ...] = (0,)) -> subprocess.CompletedProcess[str]:
+        """Run commands in the cluster's shell, and keep a transcript."""
+        done = self.app.run(f"exec 2>&1; [ ! -e cluster/env ] || . cluster/env\n{script}", check=False, timeout=900)
+        entry = f"$ {script}\n{done.stdout}{done.stderr}(exit code {done.returncode})\n"
+        with (self.logs / "dba.log").open("a") as transcript:
+            transcript.write(entry)
+        assert done.returncode in exit_codes, entry
+        return done
+
+    def dba_with_restarts(self, command: str) -> None:
+        """Run a command. If it prints lines for my.cnf, add them, restart those servers, and run it again."""
+        done = self.dba(command, (0, _WORK_LEFT))
+        if done.returncode == _WORK_LEFT:
+            for name, lines in _OPTION_LINES.findall(done.stdout):
+                server = self.server(name)
+                server.add_options(lines)
+                server.host.run(f"systemctl restart {server.unit}")
+            self.dba(command)
+
+    def server(self, name: str) -> Database:
+        return next(server for server in self.servers if server.name == name)
+
+    def ask(self, node: Host, path: str) -> dict[str, Any] | None:
+        """Return a node's answer from the admin API, or None if it gives none."""
+        cluster = self.app.written("root/cluster")
+        tls = ssl.create_default_context(cafile=cluster / "certs/ca.crt")
+        tls.check_hostname = False  # only the hosts can resolve the names
+        headers = {"Authorization": f"Bearer {(cluster / 'token').read_text().strip()}"}
+        try:
+            with closing(http.client.HTTPSConnection(node.address, 8080, timeout=5, context=tls)) as connection:
+                connection.request("GET", path, headers=headers)
+                response = connection.getresponse()
+                return json.load(response) if response.status == 200 else None
+        except (OSError, http.client.HTTPException):
+            return None
+
+    def _field(self, path: str, name: str) -> str:
+        def answer() -> str | None:
+            return next(filter(None, ((self.ask(node, path) or {}).get(name) for node in self.nodes)), None)
+
+        return wait_until(answer, 60, f"{name} in {path}", interval=1)
+
+    def leader(self) -> Host:
+        return self.hosts[self._field("/v1/status", "leader")]
+
+    def source(self) -> Database:
+        return self.server(self._field("/v1/source/primary", "server"))
+
+    def save_journals(self) -> None:
+        for name, host in self.hosts.items():
+            (self.logs / f"{name}.log").write_text(host.journal())
