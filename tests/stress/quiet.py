@@ -1,13 +1,13 @@
 """``make quiet``: run a protected source under load without any fault. No client may see an error.
 
 Automatic failover is on, and the candidate is a former source, so every rule that fences a server is in force. Each
-client keeps one connection and never retries. Example: ``--minutes 60 --flavor mariadb``.
+client keeps one connection and never retries. Meanwhile the source goes through harmless stalls, and must keep its
+route. Example: ``--minutes 60 --flavor mariadb``.
 """
 
 from __future__ import annotations
 
 import argparse
-import itertools
 import re
 import threading
 import time
@@ -26,19 +26,21 @@ from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
+from stress.harmless_stalls import HarmlessStalls
 
 _WRITERS = 4
 _REPORT_SECONDS = 300
 _ACCUSATION = re.compile(r".*(has lost transactions|fencing |starting automatic failover|a second poll shows).*")
 
 
-def _write(source: Server, client: int, pause: float, stopping: threading.Event) -> int:
+def _write(source: Server, client: int, pause: float, resting: threading.Event, stopping: threading.Event) -> int:
     """Append to a list until `stopping`, and return the number of commits."""
+    entry = 0
     with closing(source.connect(user=APPLICATION)) as connection:
-        for entry in itertools.count(1):
-            connection.query(f"INSERT INTO {TABLE} VALUES ({client}, {entry})")
-            if stopping.wait(pause):
-                break
+        while not stopping.wait(pause):
+            if not resting.is_set():
+                entry += 1
+                connection.query(f"INSERT INTO {TABLE} VALUES ({client}, {entry})")
     return entry
 
 
@@ -46,6 +48,14 @@ def _read(server: Server, stopping: threading.Event) -> None:
     with closing(server.connect(user=APPLICATION)) as connection, connection.cursor() as cursor:
         while not stopping.wait(0.2):
             cursor.execute(f"SELECT MAX(entry) FROM {TABLE} WHERE list = 0")
+
+
+def _check_route(testbed: FailoverEnv, source: Server, stopping: threading.Event) -> None:
+    """Ask as a load balancer does. A node may be too busy to answer, but none may deny the route."""
+    path = f"/v1/source/primary/{testbed.name(source)}"
+    while not stopping.wait(0.5):
+        answers = [node.http_status(path) for node in testbed.cluster.nodes]
+        assert set(filter(None, answers)) == {200}, f"the source has lost its route ({answers}): {testbed.view()}"
 
 
 def _protection(testbed: FailoverEnv) -> str:
@@ -63,12 +73,14 @@ def main() -> None:
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--release", choices=RELEASES, help="default: mysql-8.4 or mariadb-10.11, by --flavor")
     parser.add_argument("--pause", type=float, default=0.1, help="seconds between two commits of a client")
+    parser.add_argument("--stall-seconds", type=float, default=45, help="the length of a stall; 0 for no stalls")
+    parser.add_argument("--commit-megabytes", type=int, default=1024, help="the size of the large commit")
     args = parser.parse_args()
     release, log = args.release or SOURCE[args.flavor], progress_printer()
     with (
         temporary_pool("quiet", lean=True) as pool,
         closing(FailoverEnv.start(pool, release, pool.directory / "stage", mode="automatic")) as testbed,
-        ThreadPoolExecutor(_WRITERS + 1) as threads,
+        ThreadPoolExecutor(_WRITERS + 3) as threads,
     ):
         former, source = testbed.servers
         Ledger.create(former)
@@ -79,8 +91,17 @@ def main() -> None:
         log_starts = {node: node.log.stat().st_size for node in testbed.cluster.nodes}
         log(f"{args.minutes:g} minutes on {release}")
         stopping, states = threading.Event(), Counter[str]()
-        writers = [threads.submit(_write, source, client, args.pause, stopping) for client in range(_WRITERS)]
-        clients = [*writers, threads.submit(_read, former, stopping)]
+        stalls = HarmlessStalls(source, former, args.stall_seconds, args.commit_megabytes)
+        writers = [
+            threads.submit(_write, source, client, args.pause, stalls.resting, stopping) for client in range(_WRITERS)
+        ]
+        clients = [
+            *writers,
+            threads.submit(_read, former, stopping),
+            threads.submit(_check_route, testbed, source, stopping),
+        ]
+        if args.stall_seconds:
+            clients.append(threads.submit(stalls.run, stopping, log))
         end, report_at = time.monotonic() + args.minutes * 60, time.monotonic() + _REPORT_SECONDS
         try:
             while time.monotonic() < end and not wait(clients, 1, FIRST_EXCEPTION).done:
@@ -99,9 +120,10 @@ def main() -> None:
             for match in _ACCUSATION.finditer(node.log.read_bytes()[start:].decode(errors="replace"))
         ]
         assert not accusations, "\n".join(accusations)
+        assert testbed.source() is source, f"the source was replaced: {testbed.view()}"
         wait_caught_up(source, former)
         assert [server.value(f"SELECT COUNT(*) FROM {TABLE}") for server in (source, former)] == [commits, commits]
-        log(f"no client saw an error in {commits} commits, and no server was fenced or suspected")
+        log(f"no client saw an error in {commits} commits, the route stayed, and no server was fenced or suspected")
 
 
 if __name__ == "__main__":
