@@ -5,13 +5,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from enum import Enum, auto
 from typing import NamedTuple
 
+import pymysql
+
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.markers import PROVISION_LOCK
-from stress.hosts.databases import ADMINISTRATOR, APPLICATION, TABLE, connect
+from stress.hosts.databases import ADMINISTRATOR, APPLICATION, DATA, TABLE, connect
 from stress.hosts.rounds import Round
 from stress.hosts.site import documented
 
@@ -28,9 +30,29 @@ def _disk_hangs(this: Round) -> None:
 
 
 def _disk_fills(this: Round) -> None:
+    """The binlog is the first file that cannot grow, so commits wait."""
+    this.source.sql("BEGIN", f"INSERT INTO {TABLE} VALUES (0, REPEAT('x', 200000))", "ROLLBACK")  # leaves free pages
     with this.source.disk.full():
         this.wait_failover()
-    # A server that gives up in the middle of a binlog write may be impossible to rewind.
+    _heal_after_full_disk(this)
+
+
+def _tablespace_fills(this: Round) -> None:
+    """The table is the first file that cannot grow, so statements fail and no commit waits."""
+    source = this.source
+    binlog = source.sql("SHOW BINARY LOGS")[-1][0]
+    source.host.run(f"fallocate --keep-size --length 256M {DATA}/{binlog}")
+    with closing(connect(source.host.address, APPLICATION)) as connection, source.disk.full():
+        with suppress(pymysql.OperationalError):
+            while True:
+                this.application.insert(connection, size=7000)
+        this.wait_failover()
+    _heal_after_full_disk(this)
+
+
+def _heal_after_full_disk(this: Round) -> None:
+    """A server that gives up a binlog write may end, fail to start on the full disk, or be impossible to rewind."""
+    this.source.host.run(f"systemctl reset-failed; systemctl start {this.source.unit}")
     rebuild, now = f"kingbus source rejoin {this.source.name} --rebuild --from {this.candidate.name}", time.monotonic()
 
     def advises_rebuild() -> bool:
@@ -160,6 +182,7 @@ class Fault(NamedTuple):
 FAULTS: Mapping[str, Fault] = {
     "disk-hung": Fault(_disk_hangs, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
     "disk-full": Fault(_disk_fills, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
+    "tablespace-full": Fault(_tablespace_fills, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
     "crash-loop": Fault(_source_keeps_crashing, Outcome.LIMITED_FAILOVER, _AFTER + 6),
     "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
     "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),

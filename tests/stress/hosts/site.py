@@ -12,6 +12,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
+from support.commands import run
 from support.paths import ROOT
 from support.servers.long_runs import Report
 
@@ -41,6 +42,9 @@ class Site:
     def __init__(self, flavor: Flavor, directory: Path, logs: Path, cleanup: ExitStack, log: Report) -> None:
         self.flavor, self.logs, self.log = flavor, logs, log
         image = debian_image(log)
+        # Real hosts share no disk. On a common one, a server's clone or recovery would hold up the nodes' syncs.
+        run("mount", "-t", "tmpfs", "-o", "size=16g,mode=700", "tmpfs", directory)
+        cleanup.callback(run, "umount", "--lazy", directory)
         layers = kingbus_layer(image, directory / "install"), image
         programs = {MYSQL_HOME: ensure("mysql-8.4", log).directory / "root"} if flavor is Flavor.MYSQL else {}
         self.network = cleanup.enter_context(closing(Network(directory.name.replace("_", "0"))))
