@@ -70,9 +70,11 @@ class ProgressTracker:
         has_moved, last = self.has_moved(sample.counters), self._last or sample
         self._last = sample
         has_synced = sample.counters.redo_done != last.counters.redo_done
-        cause = _cause(sample, is_redo_stuck=last.counters.is_writing_redo and not has_synced)
+        keeps_writing = last.counters.is_writing_redo and sample.counters.is_writing_redo
+        cause = _cause(sample, is_redo_stuck=keeps_writing and not has_synced)
         # With a full disk, the redo log still takes the changes of new transactions.
-        is_working = sample.written != last.written or (has_synced and not sample.sessions.in_binlog)
+        is_past_redo = sample.sessions.in_binlog or sample.sessions.lack_space
+        is_working = sample.written != last.written or (has_synced and not is_past_redo)
         if cause is None or has_moved:
             self._waiting_since, self._written_before = None, last.written
         if cause is None:
@@ -91,6 +93,7 @@ class ProgressTracker:
 def _cause(sample: Sample, *, is_redo_stuck: bool) -> WaitsFor | None:
     if sample.counters.awaiting_ack:
         return WaitsFor.ACKNOWLEDGEMENT
-    if sample.sessions.in_binlog or sample.sessions.in_redo_log or (is_redo_stuck and sample.counters.is_writing_redo):
+    sessions = sample.sessions
+    if sessions.in_binlog or sessions.in_redo_log or sessions.lack_space or is_redo_stuck:
         return WaitsFor.DISK
-    return WaitsFor.LOCK if sample.sessions.locked else None
+    return WaitsFor.LOCK if sessions.locked else None

@@ -67,7 +67,7 @@ class SourceStatus:
     source_waits: bool = True
     """Whether the source requests acknowledgements. False once transactions have come without any for a while."""
     commits: CommitProgress | None = None  # None if unknown
-    is_silent: bool = False  # the source has missed two heartbeats, or has not answered a new reader for as long
+    is_silent: bool = False  # the source has missed a heartbeat, or has not answered a new reader for as long
     connections: int = 0  # how many dumps have reached a file. While connected, it identifies the current one
     quiet_seconds: float = 0.0  # since the dump began or brought a transaction
     doubt: str | None = None  # why a dump that is connected may not bring the source's transactions
@@ -244,7 +244,7 @@ class StatusTracker:
             reconnects=max(0, connections - 1),
             connections=connections,
             quiet_seconds=time.monotonic() - max(self._started_at, self._last_commit_at),
-            is_silent=time.monotonic() - self.last_contact > 2 * self._heartbeat,
+            is_silent=time.monotonic() - self.last_contact > 1.5 * self._heartbeat,
             acks=counters.acks,
         )
 

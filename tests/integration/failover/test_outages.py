@@ -11,6 +11,7 @@ from contextlib import closing
 import pytest
 from support.failover.bad_disk import broken_disk, with_breakable_disk
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, ProxiedServer, execute_quietly
+from support.servers.repeating import repeating
 
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.waiting import wait_until
@@ -91,6 +92,22 @@ def test_bad_disk_is_reported_without_failover_or_semi_sync(pool, release, how):
         assert "commits are waiting for the source's disk" in node.status()["verdict"]["text"]
         source.kill()
         writing.join()
+
+
+def test_source_whose_tables_cannot_grow_is_replaced(begin):
+    """Nothing waits then: each write fails at once."""
+    settings = {"options": {"performance-schema": "ON"}, "failover": {"stalled_after": "6s"}}
+    stage = begin(MYSQL, mode="automatic", launch=with_breakable_disk, **settings)
+    source, other = stage.servers
+    source.sql("CREATE DATABASE files", "CREATE TABLE files.t (content LONGBLOB)")
+    insert = "INSERT INTO files.t VALUES (REPEAT('x', 500000))"
+    with (
+        closing(source.connect(user=APPLICATION)) as client,
+        broken_disk(source, "tables"),
+        repeating(lambda: execute_quietly(client, insert), 0.2),
+    ):
+        assert stage.wait_source(other_than=source, timeout=120) is other
+    assert "disk" in failover_reason(stage)
 
 
 def test_backup_lock_is_reported_but_only_a_partition_from_all_nodes_causes_a_failover(begin):

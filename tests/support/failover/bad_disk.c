@@ -1,5 +1,6 @@
 /* Preloaded into a database server, this breaks its disk while a file exists in its working directory's parent:
- * with disk-hung, every write and sync waits; with disk-full, no file can grow. See bad_disk.py. */
+ * with disk-hung, every write and sync waits; with disk-full, no file can grow; with disk-tables, no table can.
+ * See bad_disk.py. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <sys/stat.h>
@@ -17,7 +18,7 @@ static int admit(int fd, off_t offset, size_t count) {
     struct stat file;
     if (fd <= STDERR_FILENO || fstat(fd, &file) != 0 || !S_ISREG(file.st_mode)) return 1;
     while (has_flag("../disk-hung")) usleep(20000);
-    if (count == 0 || !has_flag("../disk-full")) return 1;
+    if (count == 0 || !(has_flag("../disk-full") || (offset >= 0 && has_flag("../disk-tables")))) return 1;
     if (offset < 0) offset = lseek(fd, 0, SEEK_CUR);
     if (offset + (off_t)count <= file.st_size) return 1;
     errno = ENOSPC;
@@ -33,6 +34,12 @@ ssize_t pwrite64(int fd, const void *data, size_t count, off64_t offset) {
 }
 
 ssize_t pwrite(int fd, const void *data, size_t count, off_t offset) { return pwrite64(fd, data, count, offset); }
+
+int posix_fallocate64(int fd, off64_t offset, off64_t count) {
+    return admit(fd, offset, count) && syscall(SYS_fallocate, fd, 0, offset, count) == 0 ? 0 : errno;
+}
+
+int posix_fallocate(int fd, off_t offset, off_t count) { return posix_fallocate64(fd, offset, count); }
 
 int fsync(int fd) { return admit(fd, 0, 0) ? syscall(SYS_fsync, fd) : -1; }
 

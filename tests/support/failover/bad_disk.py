@@ -18,7 +18,7 @@ def with_breakable_disk(server):
 
 @contextmanager
 def broken_disk(server, how):
-    """`how` is "hung" or "full"."""
+    """`how` is "hung", "full", or "tables" for a disk on which only the binlog still has room."""
     flag = server.directory / f"disk-{how}"
     flag.touch()
     try:

@@ -31,6 +31,11 @@ _BINLOG_BYTES: Final = (
     "SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name "
     "WHERE EVENT_NAME = 'wait/io/file/sql/binlog'"
 )
+_CANNOT_GROW: Final = (
+    "SELECT 1 FROM performance_schema.error_log WHERE ERROR_CODE = 'MY-012144' "  # posix_fallocate has failed
+    "AND LOGGED > NOW(6) - INTERVAL 4 SECOND AND DATA NOT LIKE '%.ibt%' AND DATA NOT LIKE '%ibtmp%' LIMIT 1"
+)
+"""Temporary tablespaces may be on another disk. The period is too short for a single failure to be reported."""
 _COMMITTING: Final = ("waiting for handler commit", "Commit", "Waiting for someone to free space")
 _LOCKED: Final = ("Waiting for commit lock", "Waiting for global read lock")
 _LOCKED_ON_MARIADB: Final = ("Waiting for backup lock",)  # on MySQL, only DDL waits for that
@@ -54,6 +59,7 @@ class CommitCounters:
 class WaitingSessions:
     in_redo_log: bool = False  # a commit is being prepared
     in_binlog: bool = False  # a commit is being written to the binlog, or synced there
+    lack_space: bool = False  # writes keep failing, because a table cannot grow
     locked: bool = False  # a write waits for a server-wide lock
 
 
@@ -93,8 +99,15 @@ def read_waiting_sessions(server: Queries, counters: CommitCounters) -> WaitingS
     return WaitingSessions(
         in_redo_log=is_committing and counters.has_unflushed_redo,
         in_binlog=is_committing and bool(read_variable(server, "gtid_owned")),
+        lack_space=_cannot_grow(server),
         locked=not states.isdisjoint(_LOCKED),
     )
+
+
+def _cannot_grow(server: Queries) -> bool:
+    with contextlib.suppress(QueryError, Refused):
+        return bool(server.query(_CANNOT_GROW))
+    return False
 
 
 def read_binlog_bytes(server: Queries) -> int | None:
