@@ -107,9 +107,12 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, help="default: each fault once")
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=list(FAULTS), metavar="NAME", help="%(choices)s")
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, metavar="NAME", help="%(choices)s")
     parser.add_argument("--slack", type=float, default=0, help="seconds to add to each limit, for a busy machine")
-    return parser.parse_args()
+    args = parser.parse_args()
+    # A documented limit: MariaDB has no table or counter that shows statements failing for lack of space.
+    args.faults = args.faults or [name for name in FAULTS if (name, args.flavor) != ("tablespace-full", Flavor.MARIADB)]
+    return args
 
 
 def main() -> None:
