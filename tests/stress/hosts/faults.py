@@ -141,6 +141,8 @@ def _source_returns_empty(this: Round) -> None:
         failover.result()
     strays = this.source.sql(f"SELECT id FROM {TABLE}")
     assert not strays, f"HAProxy has sent {len(strays)} commits to the empty server"
+    if this.site.flavor is Flavor.MARIADB:  # `candidates add` refuses a former source's id, and cannot change it there
+        this.source.add_options(f"[mysqld]\nserver_id = {int(time.time())}\n")
     this.source.lose_data()
     this.site.dba_with_restarts(f"kingbus candidates add {this.source.name}")
 
