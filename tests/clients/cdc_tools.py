@@ -62,6 +62,7 @@ class Tool:
 
     def _launch(self):
         with self._output.open("ab") as output, self._errors.open("ab") as errors:
+            output.truncate(self._output.read_bytes().rfind(b"\n") + 1)  # a killed tool may have left part of a line
             self._process = subprocess.Popen(
                 self._command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors, cwd=self._directory
             )

@@ -6,13 +6,17 @@ limit. So the poller must get in first. It shows by a named lock that it has.
 
 from __future__ import annotations
 
+import functools
 import secrets
-from typing import Final
 
 from kingbus_node.dbserver.facts.variables import read_status, read_variable
 from kingbus_node.dbserver.queries import Queries
 
-_POLLER_LOCK: Final = f"kingbus.poller.{secrets.token_hex(8)}"  # one per process: a dead leader's lock must not count
+
+@functools.cache
+def _poller_lock() -> str:
+    """Return a name of this process's own: a dead leader's lock must not count."""
+    return f"kingbus.poller.{secrets.token_hex(8)}"
 
 
 def is_reserved_in_use(server: Queries) -> bool:
@@ -21,9 +25,9 @@ def is_reserved_in_use(server: Queries) -> bool:
 
 
 def mark_poller(server: Queries) -> None:
-    server.query(f"DO IS_FREE_LOCK('{_POLLER_LOCK}') AND GET_LOCK('{_POLLER_LOCK}', 0)")
+    server.query(f"DO IS_FREE_LOCK('{_poller_lock()}') AND GET_LOCK('{_poller_lock()}', 0)")
 
 
 def shuts_out_poller(server: Queries) -> bool:
     """Return whether this process's poller cannot log in for as long as this connection stays open."""
-    return is_reserved_in_use(server) and server.value(f"SELECT IS_FREE_LOCK('{_POLLER_LOCK}')") == "1"
+    return is_reserved_in_use(server) and server.value(f"SELECT IS_FREE_LOCK('{_poller_lock()}')") == "1"

@@ -11,6 +11,7 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
@@ -124,6 +125,7 @@ def process_that_serves(chain: Chain, replica: CountingReplica) -> int:
     raise AssertionError(f"no serve process holds the connection from port {replica.port}")
 
 
+@pytest.mark.exec_nodes
 def test_counters_are_correct_across_serve_processes(pool: Pool) -> None:
     chain = Chain.start(pool, Flavor.MYSQL, settings={"serve": {"workers": 2}})
     with replicas(chain, 1, 2, 3) as streaming:

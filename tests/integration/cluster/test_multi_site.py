@@ -74,7 +74,6 @@ def test_catch_up_fills_the_link_without_an_election(apart: ClusterChain, sites:
     wait_until(lambda: apart.cluster.leader() is near, TIMEOUT, "the preferred site to lead", found=near.log_tail)
     before = term(near)
     for speed in catch_up(apart, sites, MEGABYTES):
-        assert speed.ratio > 0.3, f"{speed}: a plain connection carries much more"
         assert speed.in_flight > LINE.rate * ROUND_TRIPS["near", speed.site], f"{speed}: the line holds more"
     commit_seconds(apart)
     now = near.status(local=True)

@@ -29,6 +29,7 @@ LEAN_MYSQL: Options = {
     "innodb-doublewrite": "OFF",
     "innodb-flush-method": "nosync",
     "innodb-log-writer-threads": "OFF",
+    "innodb-sync-spin-loops": 0,
     "innodb-log-buffer-size": "8M",
     "innodb-buffer-pool-load-at-startup": "OFF",
 }
