@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   minAvailable: 1
@@ -30,7 +30,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -42,7 +42,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [kingbus.io]
@@ -125,7 +125,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [storage.k8s.io]
@@ -142,7 +142,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -160,7 +160,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -177,7 +177,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kingbus-operator}
 subjects:
@@ -192,7 +192,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kingbus-operator-storage}
 subjects:
@@ -209,7 +209,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [coordination.k8s.io]
@@ -230,7 +230,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: kingbus-operator-lease}
 subjects:
@@ -246,7 +246,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   selector:
@@ -266,7 +266,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   replicas: 2
@@ -282,7 +282,7 @@ spec:
         app.kubernetes.io/instance: kingbus
         app.kubernetes.io/component: operator
         app.kubernetes.io/part-of: kingbus
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: kustomize
     spec:
       serviceAccountName: kingbus-operator
@@ -295,7 +295,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: kingbus:0.2.0
+          image: kingbus:0.3.0
           imagePullPolicy: IfNotPresent
           command: [kingbus-operator]
           args:
@@ -307,7 +307,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # The default for spec.image.
             - name: KINGBUS_OPERATOR_IMAGE
-              value: kingbus:0.2.0
+              value: kingbus:0.3.0
             - name: KINGBUS_OPERATOR_PORT
               value: "8081"
             - name: KINGBUS_OPERATOR_CLUSTER_DOMAIN
@@ -377,7 +377,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -421,7 +421,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -618,7 +618,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -644,7 +644,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -676,7 +676,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-leader-services
@@ -691,7 +691,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-secrets
@@ -706,7 +706,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-sizes
@@ -721,7 +721,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-filters

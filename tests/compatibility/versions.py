@@ -41,7 +41,7 @@ BEFORE_UNDO = (*BEFORE_BACKUPS, "ba3d801")
 WITH_UNDO = tuple(release for release in RELEASES if release not in BEFORE_UNDO)
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
-# The version number does not tell the two trees apart. This is the only change to the released code: a process that
+# A child process does not report its version number. This is the only change to the released code: a process that
 # imports it keeps one of its files open, which /proc shows.
 _MARKER_CODE = "\nimport os as _os\n\n_os.open(__file__, _os.O_RDONLY)\n"
 

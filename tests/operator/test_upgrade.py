@@ -33,7 +33,8 @@ def test_documented_upgrade_updates_crd_and_keeps_values(tmp_path: Path) -> None
         shell.run(f"helm install kingbus {chart} {where} --set image.repository=r.example/kingbus")
         shell.follow("docs/tasks/kubernetes-upgrade.md", "## Run it")
         served = json.loads(shell.run("kubectl get crd binlogclusters.kingbus.io -o json"))["spec"]["versions"][0]
-        assert "operatorClass" in served["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
+        assert "stalledAfter" not in RELEASED.read_text(), "name a field that the previous release lacks"
+        assert "stalledAfter" in json.dumps(served["schema"])
         assert shell.run(IMAGE).startswith("r.example/")
 
         shell.run("helm uninstall kingbus --namespace kingbus-system")

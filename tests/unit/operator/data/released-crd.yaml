@@ -26,7 +26,7 @@ spec:
     - name: Ready
       type: string
       jsonPath: .status.ready
-      description: Ready pods of the wanted number
+      description: Ready pods out of the desired number
     - name: Leader
       type: string
       jsonPath: .status.leader
@@ -34,7 +34,7 @@ spec:
     - name: Source
       type: string
       jsonPath: .status.source.state
-      description: The link to the source
+      description: State of the connection to the source
     - name: Lag
       type: number
       jsonPath: .status.source.lagSeconds
@@ -43,10 +43,18 @@ spec:
       type: integer
       jsonPath: .status.connectedReplicas
       description: Connected replicas
+    - name: Recoverable
+      type: date
+      jsonPath: .status.lastRecoverableTime
+      description: Age of the latest recoverable time in the archive
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
-      description: Since creation
+      description: Time since creation
+    - name: Verdict
+      type: string
+      jsonPath: .status.verdict
+      description: Health summary
     - name: Endpoint
       type: string
       jsonPath: .status.source.endpoint
@@ -57,10 +65,15 @@ spec:
       jsonPath: .status.currentImage
       description: The image that the pods run
       priority: 1
+    - name: Backup
+      type: date
+      jsonPath: .status.lastBackup.time
+      description: Age of the newest backup in the archive
+      priority: 1
     - name: Phase
       type: string
       jsonPath: .status.phase
-      description: In a word
+      description: The cluster's phase
       priority: 1
     subresources:
       status: {}
@@ -87,17 +100,18 @@ spec:
             type: object
             properties:
               replicas:
-                description: 'Members of the Raft cluster: 1, 3, 5 or 7.'
+                description: 'Number of nodes in the Raft cluster: 1, 3, 5 or 7.'
                 type: integer
                 format: int64
                 default: 3
               image:
                 description: Container image; by default the operator's own.
                 type: string
+                pattern: ^\S+$
                 minLength: 1
                 maxLength: 512
               imagePullPolicy:
-                description: When the image is pulled; Kubernetes' default when left out.
+                description: 'Image pull policy. Default: that of Kubernetes.'
                 type: string
                 enum:
                 - Always
@@ -113,17 +127,18 @@ spec:
                     name:
                       description: Name of the Secret.
                       type: string
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                       minLength: 1
                       maxLength: 253
                   required:
                   - name
               source:
-                description: The server whose binlog the cluster holds.
+                description: The server that the cluster replicates from.
                 type: object
                 properties:
                   endpoints:
-                    description: 'Addresses of the source, in order: the next one is tried when one is gone. A changed list
-                      moves the cluster only if the new source holds every transaction that the cluster holds.'
+                    description: Addresses of the source, tried in order. After a change, the cluster switches only if the
+                      new source has every transaction that the cluster has.
                     type: array
                     maxItems: 16
                     items:
@@ -144,25 +159,72 @@ spec:
                           default: 3306
                       required:
                       - host
+                      x-kubernetes-validations:
+                      - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                        message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                        fieldPath: .host
+                      - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                        message: 'host must not include a port: set the field port instead'
+                        fieldPath: .host
                   credentialsSecretRef:
-                    description: Secret with the keys username and password of the account at the source, which needs REPLICATION
-                      SLAVE and REPLICATION CLIENT. A changed Secret takes effect at the next connection, without a restart.
+                    description: Secret with the keys username and password of the replication account, which needs REPLICATION
+                      SLAVE and REPLICATION CLIENT. Changes apply at the next connection, without a restart. The optional
+                      key publicKey (MySQL's public_key.pem) authenticates the source without a verified certificate.
                     type: object
                     properties:
                       name:
                         description: Name of the Secret.
                         type: string
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        minLength: 1
+                        maxLength: 253
+                      username:
+                        description: The account's name, for a Secret that holds only its password.
+                        type: string
+                        pattern: ^\S([^\r\n]*\S)?$
+                        minLength: 1
+                        maxLength: 80
+                      usernameKey:
+                        description: 'The Secret''s key with the account''s name. Default: username.'
+                        type: string
+                        pattern: ^[-._a-zA-Z0-9]+$
+                        minLength: 1
+                        maxLength: 253
+                      passwordKey:
+                        description: 'The Secret''s key with the password. Default: password. With this field, username or
+                          usernameKey, pods get none of the Secret''s other passwords.'
+                        type: string
+                        pattern: ^[-._a-zA-Z0-9]+$
                         minLength: 1
                         maxLength: 253
                     required:
                     - name
+                    x-kubernetes-validations:
+                    - rule: '!has(self.username) || !has(self.usernameKey)'
+                      message: 'username and usernameKey exclude each other: remove one of them'
+                      fieldPath: .usernameKey
+                  publicKeys:
+                    description: The RSA public keys (MySQL's public_key.pem) of all servers that the endpoints can lead to.
+                      They replace the Secret's publicKey. Adding the first or removing the last restarts pods of an earlier
+                      release.
+                    type: array
+                    maxItems: 32
+                    items:
+                      type: string
+                      pattern: ^\s*(-----BEGIN PUBLIC KEY-----[\sA-Za-z0-9+/=]+-----END PUBLIC KEY-----[\s\x00]*)+$
+                      maxLength: 4096
+                  getPublicKey:
+                    description: Send the password to any server behind the endpoints, as MySQL's GET_SOURCE_PUBLIC_KEY does.
+                      Use it with tls.mode VerifyCA, or on a trusted network.
+                    type: boolean
+                    default: false
                   tls:
-                    description: TLS toward the source.
+                    description: TLS settings for the connection to the source.
                     type: object
                     properties:
                       mode:
-                        description: 'How much TLS is asked for: Disabled, Preferred, Required, VerifyCA or VerifyIdentity,
-                          as MySQL''s --ssl-mode.'
+                        description: Disabled, Preferred, Required, VerifyCA or VerifyIdentity, with the meanings of MySQL's
+                          --ssl-mode.
                         type: string
                         enum:
                         - Disabled
@@ -172,29 +234,41 @@ spec:
                         - VerifyIdentity
                         default: Preferred
                       secretRef:
-                        description: Secret with ca.crt to verify the source, and tls.crt and tls.key to prove who we are;
-                          all optional but for ca.crt where mode verifies.
+                        description: Secret with ca.crt to verify the source, and optionally a client certificate in tls.crt
+                          and tls.key. Only VerifyCA and VerifyIdentity require ca.crt.
                         type: object
                         properties:
                           name:
                             description: Name of the Secret.
                             type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                          caKey:
+                            description: The Secret's key with the CA certificate. Pods then get no other key, and use no
+                              client certificate. Set it, if only to ca.crt, for a Secret that holds a server's private key.
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
                             minLength: 1
                             maxLength: 253
                         required:
                         - name
+                        nullable: true
                     x-kubernetes-validations:
                     - rule: '!(self.mode in [''VerifyCA'', ''VerifyIdentity'']) || has(self.secretRef)'
-                      message: 'mode VerifyCA and VerifyIdentity need a CA to verify with: set secretRef to a Secret with
-                        the key ca.crt'
+                      message: 'modes VerifyCA and VerifyIdentity need a CA certificate: set secretRef to a Secret with the
+                        key ca.crt'
                       fieldPath: .secretRef
                     - rule: self.mode != 'Disabled' || !has(self.secretRef)
                       message: 'secretRef is given but mode is Disabled: choose another mode, or remove secretRef'
                       fieldPath: .mode
+                    - rule: '!has(self.secretRef) || !has(self.secretRef.caKey) || self.mode in [''VerifyCA'', ''VerifyIdentity'']'
+                      message: 'secretRef.caKey is given but this mode verifies no certificate: set mode to VerifyCA or VerifyIdentity'
+                      fieldPath: .mode
                     default:
                       mode: Preferred
                   flavor:
-                    description: Auto (what the server says of itself), MySQL or MariaDB.
+                    description: MySQL, MariaDB, or Auto to detect the server type.
                     type: string
                     enum:
                     - Auto
@@ -202,21 +276,30 @@ spec:
                     - MariaDB
                     default: Auto
                   semiSync:
-                    description: Acknowledge transactions to the source, when it has semi-synchronous replication on, once
-                      a majority of disks holds them.
+                    description: Acknowledge each transaction once a quorum has it on disk, if the source has semi-synchronous
+                      replication enabled.
                     type: boolean
                     default: true
+                  acknowledge:
+                    description: 'Auto: stop acknowledging once the source has enough other semi-synchronous replicas, because
+                      another system''s failover may rely on them. Always: acknowledge beside them. Ignored with failover.
+                      A change restarts the pods.'
+                    type: string
+                    enum:
+                    - Auto
+                    - Always
+                    default: Auto
                   serverId:
-                    description: The cluster's server id as a replica; no other replica of the source may have it.
+                    description: 'The server id with which the cluster connects to the source. It must be unique among the
+                      source''s replicas. Default: derived from this object''s uid.'
                     type: integer
                     minimum: 1
                     maximum: 4294967295
                     format: int64
-                    default: 100
                   compression:
-                    description: 'How the connection to the source may be compressed, the preferred first: zstd (MySQL), zlib,
-                      uncompressed. The first that the source offers is used; without uncompressed in the list, a source that
-                      offers none of them is refused.'
+                    description: 'Allowed compression algorithms for the connection to the source, in order of preference:
+                      zstd (MySQL only), zlib, uncompressed. Unless the list has uncompressed, a source that supports none
+                      of them is refused.'
                     type: array
                     maxItems: 3
                     items:
@@ -228,38 +311,167 @@ spec:
                     default:
                     - uncompressed
                   start:
-                    description: Where an empty log begins. It cannot change later.
+                    description: Where a new cluster starts to replicate. Immutable.
                     type: object
                     properties:
                       from:
-                        description: 'Earliest: the oldest binlog that the source still has; Current: what it writes from
-                          now on; GtidSet: what is not in gtidSet.'
+                        description: 'Earliest: the source''s oldest binlog. Current: its current position. GtidSet: every
+                          transaction that is not in gtidSet. Position: the binlog file that position names.'
                         type: string
                         enum:
                         - Earliest
                         - Current
                         - GtidSet
+                        - Position
                         default: Earliest
                       gtidSet:
-                        description: A MySQL GTID set (uuid:1-5,...) or MariaDB GTID position (0-1-5,...); with from GtidSet.
+                        description: 'A MySQL GTID set (uuid:1-5,...) or a MariaDB GTID position (0-1-5,...). Requires from:
+                          GtidSet.'
                         type: string
                         minLength: 1
                         maxLength: 65536
+                      position:
+                        description: 'FILE:POSITION, such as binlog.000042:157. Requires from: Position.'
+                        type: string
+                        pattern: ^[^\s/:]+\.[0-9]{1,18}:[0-9]{1,19}$
+                        maxLength: 512
                     x-kubernetes-validations:
                     - rule: (self.from == 'GtidSet') == has(self.gtidSet)
                       message: 'from GtidSet needs gtidSet, and gtidSet needs from GtidSet: set both, or only from Earliest
                         or Current'
                       fieldPath: .gtidSet
                     - rule: '!has(self.gtidSet) || self.gtidSet.matches(r''^\s*([0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}(\s*:\s*([a-zA-Z_][a-zA-Z0-9_]{0,31}|[0-9]+(\s*-\s*[0-9]+)?))+(\s*,\s*[0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}(\s*:\s*([a-zA-Z_][a-zA-Z0-9_]{0,31}|[0-9]+(\s*-\s*[0-9]+)?))+)*|[0-9]+-[0-9]+-[0-9]+(\s*,\s*[0-9]+-[0-9]+-[0-9]+)*)\s*$'')'
-                      message: 'start.gtidSet is no GTID set: write it as MySQL prints it (uuid:1-5,...), or a position such
-                        as 0-1-5'
+                      message: 'start.gtidSet is not a GTID set: write it as MySQL prints it (uuid:1-5,...), or as a MariaDB
+                        position such as 0-1-5'
                       fieldPath: .gtidSet
+                    - rule: (self.from == 'Position') == has(self.position)
+                      message: 'from Position needs position, and position needs from Position: set both'
+                      fieldPath: .position
                     default:
                       from: Earliest
+                  failover:
+                    description: Switchover and failover of the source. The Service <name>-source points to the current source.
+                    type: object
+                    properties:
+                      mode:
+                        description: 'Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail
+                          over when the source is unreachable (MySQL only).'
+                        type: string
+                        enum:
+                        - 'Off'
+                        - Manual
+                        - Automatic
+                        default: 'Off'
+                      candidates:
+                        description: Servers that can be promoted to source. They replicate from this cluster. Changes restart
+                          only pods of an earlier release.
+                        type: array
+                        maxItems: 15
+                        items:
+                          type: object
+                          properties:
+                            host:
+                              description: Host name or IP address, without a port.
+                              type: string
+                              pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                              minLength: 1
+                              maxLength: 253
+                            port:
+                              description: TCP port.
+                              type: integer
+                              minimum: 1
+                              maximum: 65535
+                              format: int64
+                              default: 3306
+                          required:
+                          - host
+                          x-kubernetes-validations:
+                          - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                            message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                            fieldPath: .host
+                          - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                            message: 'host must not include a port: set the field port instead'
+                            fieldPath: .host
+                      revision:
+                        description: Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates
+                          can change only together with a higher number, so that an outdated manifest is refused.
+                        type: integer
+                        minimum: 1
+                        format: int64
+                      after:
+                        description: How long the source must be unreachable before automatic failover starts.
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
+                        default: 10s
+                      rejoin:
+                        description: 'Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has
+                          no errant transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin
+                          rewind`. Images of earlier releases accept only Manual.'
+                        type: string
+                        enum:
+                        - Manual
+                        - Clean
+                        - Rewind
+                        default: Manual
+                      adminSecretRef:
+                        description: 'Secret with the keys username and password of the admin account, which fences and promotes
+                          servers. Default: credentialsSecretRef.'
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                          username:
+                            description: The account's name, for a Secret that holds only its password.
+                            type: string
+                            pattern: ^\S([^\r\n]*\S)?$
+                            minLength: 1
+                            maxLength: 80
+                          usernameKey:
+                            description: 'The Secret''s key with the account''s name. Default: username.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                          passwordKey:
+                            description: 'The Secret''s key with the password. Default: password. With this field, username
+                              or usernameKey, pods get none of the Secret''s other passwords.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                        x-kubernetes-validations:
+                        - rule: '!has(self.username) || !has(self.usernameKey)'
+                          message: 'username and usernameKey exclude each other: remove one of them'
+                          fieldPath: .usernameKey
+                        nullable: true
+                    default:
+                      mode: 'Off'
+                      candidates: []
+                      after: 10s
+                      rejoin: Manual
                 required:
                 - endpoints
                 - credentialsSecretRef
                 x-kubernetes-validations:
+                - rule: '!has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)
+                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)'
+                  message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
+                    from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision'
+                  fieldPath: .failover
+                - rule: self.failover.mode == 'Off' || size(self.endpoints) == 1
+                  message: 'with failover, source.endpoints must name exactly one server: keep the current source there, and
+                    move the others to failover.candidates'
+                  fieldPath: .endpoints
+                - rule: self.failover.mode == 'Off' || self.semiSync
+                  message: 'source.failover needs source.semiSync, without which a failover can lose commits: set it to true'
+                  fieldPath: .semiSync
                 - rule: size(self.endpoints) > 0
                   message: 'source.endpoints is empty: name at least one host of the source'
                   fieldPath: .endpoints
@@ -267,39 +479,177 @@ spec:
                   message: 'source.endpoints names the same host and port twice: remove one of them'
                   fieldPath: .endpoints
                 - rule: size(self.compression) > 0
-                  message: 'source.compression is empty: name what may be used, or remove it for no compression'
+                  message: 'source.compression is empty: list the allowed algorithms, or remove it for no compression'
                   fieldPath: .compression
                 - rule: self.compression.all(c, self.compression.exists_one(o, o == c))
-                  message: 'source.compression names one of them twice: name each once, the preferred first'
+                  message: 'source.compression has a duplicate: name each once, the preferred first'
                   fieldPath: .compression
                 - rule: '!has(self.start.gtidSet) || self.flavor == ''Auto'' || (self.flavor == ''MySQL'') == self.start.gtidSet.contains('':'')'
-                  message: 'source.start.gtidSet is not of source.flavor: write uuid:1-5 for MySQL, 0-1-5 for MariaDB'
+                  message: 'source.start.gtidSet does not match source.flavor: write uuid:1-5 for MySQL, 0-1-5 for MariaDB'
                   fieldPath: .start
                 - rule: self.start == oldSelf.start
-                  message: 'source.start only says where an empty log begins and cannot change after creation: make a new
-                    BinlogCluster to begin elsewhere'
+                  message: 'source.start cannot change after creation: create a new BinlogCluster to start from another position'
                   fieldPath: .start
                 - rule: self.flavor == oldSelf.flavor || oldSelf.flavor == 'Auto' || self.flavor == 'Auto'
-                  message: 'source.flavor cannot change between MySQL and MariaDB, whose binlogs do not mix: make a new BinlogCluster'
+                  message: 'source.flavor cannot change between MySQL and MariaDB, whose binlogs are incompatible: create
+                    a new BinlogCluster'
                   fieldPath: .flavor
               access:
-                description: Who may connect as a replica, and how.
+                description: Users and TLS settings for replicas.
                 type: object
                 properties:
                   usersSecretRef:
-                    description: Secret with one key per user name, whose value is the password. Without it nobody can connect.
-                      A changed Secret takes effect without a restart and leaves connections alone.
+                    description: Secret with one key per user name, whose value is the password. Without it, no client can
+                      log in. Changes apply without a restart, and keep existing connections.
                     type: object
                     properties:
                       name:
                         description: Name of the Secret.
                         type: string
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         minLength: 1
                         maxLength: 253
                     required:
                     - name
+                    nullable: true
+                  users:
+                    description: Settings for the users in usersSecretRef. A user that is not listed here has all privileges.
+                    type: array
+                    maxItems: 100
+                    x-kubernetes-list-map-keys:
+                    - name
+                    x-kubernetes-list-type: map
+                    items:
+                      type: object
+                      properties:
+                        name:
+                          description: The user name, which is also its key in usersSecretRef.
+                          type: string
+                          pattern: ^[a-zA-Z0-9_-][-a-zA-Z0-9_.]*$
+                          maxLength: 80
+                        privileges:
+                          description: 'The user''s privileges, as GRANT names them. Default: those that a replica needs.'
+                          type: array
+                          maxItems: 16
+                          items:
+                            type: string
+                            enum:
+                            - REPLICATION SLAVE
+                            - REPLICATION CLIENT
+                            - REPLICATION MASTER ADMIN
+                            - SLAVE MONITOR
+                            - PROCESS
+                            - CONNECTION ADMIN
+                            - BINLOG ADMIN
+                          default:
+                          - REPLICATION SLAVE
+                          - REPLICATION CLIENT
+                        requireTls:
+                          description: Refuse this user's connections unless they use TLS.
+                          type: boolean
+                          default: false
+                        queryAs:
+                          description: Pass this user's queries through to the source under this account, so that a CDC tool
+                            needs no other host. Off by default. Adding or removing it, or naming another Secret, restarts
+                            the pods.
+                          type: object
+                          properties:
+                            user:
+                              description: Name of the account on the source. It must not be the replication account or the
+                                failover admin account.
+                              type: string
+                              minLength: 1
+                              maxLength: 80
+                            passwordSecretRef:
+                              description: Secret with the key password, the account's password. Changes to the Secret apply
+                                without a restart.
+                              type: object
+                              properties:
+                                name:
+                                  description: Name of the Secret.
+                                  type: string
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  minLength: 1
+                                  maxLength: 253
+                              required:
+                              - name
+                          required:
+                          - user
+                          - passwordSecretRef
+                          nullable: false
+                        tables:
+                          description: 'Send this user only the changes to these tables. Put its password under the key .<name>
+                            of usersSecretRef, with a leading dot: unlike the key <name>, that never works without the filter.'
+                          type: object
+                          properties:
+                            include:
+                              description: 'Patterns DATABASE.TABLE of the tables that the user receives. The only wildcard
+                                is *. Default: all tables.'
+                              type: array
+                              minItems: 1
+                              maxItems: 1000
+                              nullable: true
+                              items:
+                                type: string
+                                pattern: "^(`([^`]|``)+`|[^`.,;'\"\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)\\.(`([^`]|``)+`|[^`.,;'\"\
+                                  \\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)$"
+                                maxLength: 300
+                            exclude:
+                              description: Patterns of the tables that the user does not receive, even if include matches
+                                them.
+                              type: array
+                              minItems: 1
+                              maxItems: 1000
+                              nullable: true
+                              items:
+                                type: string
+                                pattern: "^(`([^`]|``)+`|[^`.,;'\"\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)\\.(`([^`]|``)+`|[^`.,;'\"\
+                                  \\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)$"
+                                maxLength: 300
+                            skipGtids:
+                              description: 'Transactions that cannot be filtered and are to be sent empty: one GTID each,
+                                as the error that stopped the dump gives it.'
+                              type: array
+                              maxItems: 1000
+                              items:
+                                type: string
+                                pattern: ^([0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}(:[a-zA-Z_][a-zA-Z0-9_]{0,31})?:|([0-9]{1,9}|[1-3][0-9]{9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4}|429496[0-6][0-9]{3}|4294967[01][0-9]{2}|42949672[0-8][0-9]|429496729[0-5])-([0-9]{1,9}|[1-3][0-9]{9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4}|429496[0-6][0-9]{3}|4294967[01][0-9]{2}|42949672[0-8][0-9]|429496729[0-5])-)[1-9][0-9]{0,17}$
+                                maxLength: 100
+                            viewsAndTriggers:
+                              description: 'Whether the user receives views and triggers. With false, none can stop its replica
+                                by needing a withheld object. Default: true.'
+                              type: boolean
+                              nullable: true
+                            trustStatements:
+                              description: 'Judge changes in statement format by the tables that their text names, instead
+                                of stopping the dump. Set it only if no trigger, view, stored function or MERGE table links
+                                an allowed table to a hidden one. Default: false.'
+                              type: boolean
+                          x-kubernetes-preserve-unknown-fields: true
+                          x-kubernetes-validations:
+                          - rule: 'size(dyn(self)) == (has(self.include) ? 1 : 0) + (has(self.exclude) ? 1 : 0) + (has(self.skipGtids)
+                              ? 1 : 0) + (has(self.viewsAndTriggers) ? 1 : 0) + (has(self.trustStatements) ? 1 : 0)'
+                            message: 'tables has an empty or unknown field: expected include, exclude, skipGtids, viewsAndTriggers
+                              and trustStatements'
+                          - rule: has(self.include) || has(self.exclude)
+                            message: 'tables needs include or exclude, as in {include: ["shop.*"]}: list the patterns, or
+                              remove tables'
+                          nullable: true
+                        uncompressEvents:
+                          description: Send this user compressed transactions and events as ordinary events.
+                          type: boolean
+                          default: false
+                      required:
+                      - name
+                      x-kubernetes-preserve-unknown-fields: true
+                      x-kubernetes-validations:
+                      - rule: 'size(dyn(self)) == (has(self.name) ? 1 : 0) + (has(self.privileges) ? 1 : 0) + (has(self.requireTls)
+                          ? 1 : 0) + (has(self.queryAs) ? 1 : 0) + (has(self.tables) ? 1 : 0) + (has(self.uncompressEvents)
+                          ? 1 : 0)'
+                        message: 'a user has an empty or unknown field: expected name, privileges, requireTls, queryAs, tables
+                          and uncompressEvents'
                   tls:
-                    description: The certificate that replicas see; by default one of the operator's own CA, whose ca.crt
+                    description: The server certificate for replicas. By default the operator's CA issues it, and its ca.crt
                       is in the Secret <name>-tls.
                     type: object
                     properties:
@@ -310,17 +660,20 @@ spec:
                           name:
                             description: Name of the Secret.
                             type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             minLength: 1
                             maxLength: 253
                         required:
                         - name
+                        nullable: true
                       issuerRef:
-                        description: Issuer of cert-manager that makes the certificate.
+                        description: The cert-manager issuer of the certificate.
                         type: object
                         properties:
                           name:
                             description: Name of the Issuer or ClusterIssuer.
                             type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             minLength: 1
                             maxLength: 253
                           kind:
@@ -337,73 +690,114 @@ spec:
                             default: cert-manager.io
                         required:
                         - name
+                        nullable: true
                       require:
                         description: Refuse replicas that do not use TLS.
                         type: boolean
                         default: false
+                      dnsNames:
+                        description: Additional DNS names for the certificate, such as that of a load balancer. The first
+                          label may be *.
+                        type: array
+                        maxItems: 32
+                        items:
+                          type: string
+                          pattern: ^(\*\.)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          maxLength: 253
                     x-kubernetes-validations:
                     - rule: '!(has(self.secretRef) && has(self.issuerRef))'
-                      message: 'secretRef and issuerRef exclude each other: keep the Secret with your certificate, or the
-                        issuer that makes one'
+                      message: 'secretRef and issuerRef exclude each other: remove one of them'
                       fieldPath: .issuerRef
+                    - rule: '!has(self.secretRef) || !has(self.dnsNames) || size(self.dnsNames) == 0'
+                      message: 'dnsNames apply only to a generated certificate, not to the one in secretRef: remove one of
+                        the two'
+                      fieldPath: .dnsNames
                     default:
                       require: false
+                      dnsNames: []
                   serverId:
-                    description: The server id that replicas see; different from theirs.
+                    description: 'The server id that replicas see. It must differ from theirs. Default: derived from this
+                      object''s uid.'
                     type: integer
                     minimum: 1
                     maximum: 4294967295
                     format: int64
-                    default: 101
+                x-kubernetes-validations:
+                - rule: '!has(self.users) || size(self.users) == 0 || has(self.usersSecretRef)'
+                  message: 'access.users needs a Secret with the users'' passwords: name it in access.usersSecretRef'
+                  fieldPath: .users
+                - rule: '!has(self.users) || size(self.users.filter(u, has(u.queryAs))) <= 10'
+                  message: 'at most 10 of access.users may have queryAs: let several tools share a user'
+                  fieldPath: .users
+                - rule: '!has(self.users) || !has(self.usersSecretRef) || self.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name
+                    != self.usersSecretRef.name)'
+                  message: 'queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user: put
+                    the password in a Secret of its own'
+                  fieldPath: .users
                 default:
+                  users: []
                   tls:
                     require: false
-                  serverId: 101
+                    dnsNames: []
               storage:
                 description: The volume of each pod.
                 type: object
                 properties:
                   size:
-                    description: Size of each pod's volume, such as 50Gi. It can grow where the storage class allows that.
+                    description: Size of each pod's volume, such as 50Gi. It can grow if the storage class allows expansion.
                     type: string
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     maxLength: 24
                   storageClassName:
-                    description: Class of the volumes. Immutable.
+                    description: Storage class of the volumes. Immutable.
                     type: string
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     minLength: 1
                     maxLength: 253
+                  accessMode:
+                    description: ReadWriteOnce, or ReadWriteOncePod if the storage supports it, which also keeps other pods
+                      on the same host from mounting the volume. Immutable.
+                    type: string
+                    enum:
+                    - ReadWriteOnce
+                    - ReadWriteOncePod
+                    default: ReadWriteOnce
                   retention:
-                    description: When old binlogs go.
+                    description: Limits beyond which binlogs are purged.
                     type: object
                     properties:
                       maxAge:
-                        description: 'Older binlogs go: a number with s, m, h, d or w, such as 7d.'
+                        description: 'Purge binlogs older than this: a number with s, m, h, d or w, such as 7d.'
                         type: string
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                         default: 7d
                       maxBytes:
-                        description: 'Beyond this size the oldest binlogs go. Default: four fifths of storage.size.'
+                        description: 'Purge the oldest binlogs when the log exceeds this size. Default: 80% of storage.size.'
                         type: string
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         maxLength: 24
                       keepForReplicas:
-                        description: Keep what a connected replica still needs, while there is room.
+                        description: Keep binlogs that a connected replica still needs, as long as there is free space.
                         type: boolean
                         default: true
+                      keepForReplicasFor:
+                        description: 'How long to keep binlogs for a disconnected replica, up to 30d. Default: 1d.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
                     x-kubernetes-validations:
                     - rule: '!has(self.maxAge) || self.maxAge.matches(''[1-9]'')'
-                      message: 'storage.retention.maxAge is no time at all: set for example 7d, or leave it out'
+                      message: 'storage.retention.maxAge must not be zero: set for example 7d, or leave it out'
                       fieldPath: .maxAge
                     - rule: '!has(self.maxBytes) || !quantity(self.maxBytes).isLessThan(quantity(''256Mi''))'
-                      message: 'storage.retention.maxBytes is less than two segments of the log: set at least 256Mi'
+                      message: 'storage.retention.maxBytes is smaller than two log segments: set at least 256Mi'
                       fieldPath: .maxBytes
                     default:
                       maxAge: 7d
                       keepForReplicas: true
                   reclaim:
-                    description: Retain keeps the volumes of a deleted cluster and of removed members, Delete deletes them.
+                    description: Retain keeps the volumes of a deleted cluster and of removed members. Delete deletes them.
                     type: string
                     enum:
                     - Retain
@@ -413,27 +807,245 @@ spec:
                 - size
                 x-kubernetes-validations:
                 - rule: quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0
-                  message: 'storage.size cannot shrink, volumes only grow: keep it, or make a new BinlogCluster with smaller
-                    ones'
+                  message: 'storage.size cannot shrink: keep it, or create a new BinlogCluster with smaller volumes'
                   fieldPath: .size
                 - rule: has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName
                     == oldSelf.storageClassName)
-                  message: 'storage.storageClassName cannot change, volumes stay in their class: put the old value back, or
-                    make a new BinlogCluster in the new class'
+                  message: 'storage.storageClassName cannot change: restore the old value, or create a new BinlogCluster in
+                    the new class'
                   fieldPath: .storageClassName
-                - rule: '!has(self.retention) || !has(self.retention.maxBytes) || quantity(self.retention.maxBytes).isLessThan(quantity(self.size))'
-                  message: 'storage.retention.maxBytes must be less than storage.size: lower it (four fifths of the size is
-                    a good value), or make the volume bigger'
+                - rule: self.accessMode == oldSelf.accessMode
+                  message: 'storage.accessMode cannot change: restore the old value, or create a new BinlogCluster'
+                  fieldPath: .accessMode
+                - rule: '!has(self.retention) || !has(self.retention.maxBytes) || !isQuantity(self.size) || quantity(self.retention.maxBytes).isLessThan(quantity(self.size))'
+                  message: 'storage.retention.maxBytes must be less than storage.size: lower it (80% of the size is a good
+                    value), or raise storage.size'
                   fieldPath: .retention
-                - rule: '!quantity(self.size).isLessThan(quantity(''1Gi''))'
-                  message: 'storage.size is too small for a binlog: set at least 1Gi'
+                - rule: isQuantity(self.size)
+                  message: 'storage.size is not a valid quantity: write a size such as 50Gi'
                   fieldPath: .size
+                - rule: '!isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(''1Gi''))'
+                  message: 'storage.size is too small for the log: set at least 1Gi'
+                  fieldPath: .size
+                - rule: '!isQuantity(self.size) || quantity(self.size).isLessThan(quantity(''1Ei''))'
+                  message: 'storage.size must be less than 1Ei: write a size such as 50Gi'
+                  fieldPath: .size
+              archive:
+                description: Archive binlogs to object storage. They are purged from the volumes only after they are archived,
+                  and are then served from the archive.
+                type: object
+                properties:
+                  url:
+                    description: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, used by this cluster only,
+                      or file:///DIRECTORY on a shared volume that podTemplate mounts. Before you change it, copy the archive
+                      to the new location.
+                    type: string
+                    pattern: ^(((s3|az)://[a-z0-9][a-z0-9.-]{1,61}|gs://[a-z0-9][a-z0-9._-]{1,220})[a-z0-9](/[^\s?#]*)?|file:///[^\s?#]+)$
+                    maxLength: 1000
+                  endpoint:
+                    description: 'URL of the store, such as https://minio.minio:9000 or https://ACCOUNT.blob.core.windows.net.
+                      Default: that of the cloud.'
+                    type: string
+                    pattern: ^https?://[^\s@]+$
+                    maxLength: 300
+                  region:
+                    description: 'Region of an S3 bucket. Default: AWS_REGION in the pods'' environment, or else us-east-1.'
+                    type: string
+                    pattern: ^[a-z0-9-]{1,40}$
+                  tls:
+                    description: 'The CA of a store with a private certificate. Default: the public CAs.'
+                    type: object
+                    properties:
+                      secretRef:
+                        description: 'Secret with the key ca.crt: PEM certificates of the CAs that verify the store. Pods
+                          mount no other key of this Secret.'
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                    required:
+                    - secretRef
+                    nullable: true
+                  credentialsSecretRef:
+                    description: 'Secret with the key credentials: an AWS credentials file with a [default] section, the JSON
+                      key of a Google service account, or an Azure connection string. Changes apply without a restart. Default:
+                      the pods'' cloud role; see serviceAccountAnnotations.'
+                    type: object
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        type: string
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        minLength: 1
+                        maxLength: 253
+                    required:
+                    - name
+                    nullable: true
+                  interval:
+                    description: How often new binlog data is uploaded. An upload starts earlier once 16 MiB are waiting.
+                    type: string
+                    pattern: ^([0-9]+(s|m|h|d|w))+$
+                    maxLength: 24
+                    default: 10s
+                  encryption:
+                    description: Encrypt archive objects. Off by default.
+                    type: object
+                    properties:
+                      keySecretRef:
+                        description: Secret with the key keys, which holds one encryption key per line (openssl rand -hex
+                          32). The last one encrypts, and all of them decrypt. An object cannot be read without its key. Changes
+                          apply without a restart.
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                    required:
+                    - keySecretRef
+                    nullable: true
+                  backups:
+                    description: Store backups of the database in the archive, with the CronJob <name>-backup. Changes restart
+                      no pod.
+                    type: object
+                    properties:
+                      schedule:
+                        description: A cron schedule in UTC, such as 0 3 * * * or @daily.
+                        type: string
+                        pattern: ^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|[-0-9A-Za-z*?/,]+( +[-0-9A-Za-z*?/,]+){4})$
+                        maxLength: 200
+                      keep:
+                        description: How many backups to keep. Older ones are deleted after each backup.
+                        type: integer
+                        minimum: 1
+                        maximum: 10000
+                        format: int64
+                        default: 7
+                      credentialsSecretRef:
+                        description: 'Secret with the key my.cnf: a MySQL option file with the account that dumps, in a [client]
+                          section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup. With username,
+                          usernameKey or passwordKey, the job needs no my.cnf, and verifies the server as the nodes verify
+                          the source.'
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                          username:
+                            description: The account's name, for a Secret that holds only its password.
+                            type: string
+                            pattern: ^\S([^\r\n]*\S)?$
+                            minLength: 1
+                            maxLength: 80
+                          usernameKey:
+                            description: 'The Secret''s key with the account''s name. Default: username.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                          passwordKey:
+                            description: 'The Secret''s key with the password. Default: password. With this field, username
+                              or usernameKey, pods get none of the Secret''s other passwords.'
+                            type: string
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                        x-kubernetes-validations:
+                        - rule: '!has(self.username) || !has(self.usernameKey)'
+                          message: 'username and usernameKey exclude each other: remove one of them'
+                          fieldPath: .usernameKey
+                      toolImage:
+                        description: An image with the server's mysqldump or mariadb-dump. Only a Kingbus image of an earlier
+                          release needs one.
+                        type: string
+                        pattern: ^\S+$
+                        minLength: 1
+                        maxLength: 512
+                      from:
+                        description: 'The server to dump, such as a replica. Default: the Service <name>-source with failover,
+                          or else the first of source.endpoints.'
+                        type: object
+                        properties:
+                          host:
+                            description: Host name or IP address, without a port.
+                            type: string
+                            pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                            minLength: 1
+                            maxLength: 253
+                          port:
+                            description: TCP port.
+                            type: integer
+                            minimum: 1
+                            maximum: 65535
+                            format: int64
+                            default: 3306
+                        required:
+                        - host
+                        x-kubernetes-validations:
+                        - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                          message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                          fieldPath: .host
+                        - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                          message: 'host must not include a port: set the field port instead'
+                          fieldPath: .host
+                        nullable: true
+                      resources:
+                        description: 'Resource requests and limits of a backup''s containers. Default: 100m CPU and 256Mi
+                          requested.'
+                        properties: {claims: {items: {properties: {name: {type: string}, request: {type: string}}, type: object},
+                            type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object},
+                          requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}}
+                        type: object
+                        nullable: true
+                    required:
+                    - schedule
+                    - credentialsSecretRef
+                    nullable: true
+                required:
+                - url
+                x-kubernetes-validations:
+                - rule: '!self.interval.matches(''[dw]'') && duration(self.interval) >= duration(''1s'') && duration(self.interval)
+                    <= duration(''24h'')'
+                  message: 'archive.interval must be between 1s and 24h: set for example 10s'
+                  fieldPath: .interval
+                nullable: true
+              bootstrap:
+                description: How to create the cluster. By default it starts with an empty log. Ignored once the cluster exists.
+                type: object
+                properties:
+                  archive:
+                    description: Bootstrap from the binlogs at archive.url, with the same file names, positions and GTIDs.
+                      Use this when all volumes of the original cluster are lost.
+                    type: object
+                    properties:
+                      name:
+                        description: The archive to use if archive.url holds those of several clusters. The condition Degraded
+                          lists them.
+                        type: string
+                        pattern: ^[A-Za-z0-9-]{1,64}$
+                    nullable: true
+                nullable: true
               services:
                 description: The Services for replicas.
                 type: object
                 properties:
                   leader:
-                    description: '<name>: the leader.'
+                    description: The Service <name>, which selects the leader.
                     type: object
                     properties:
                       type:
@@ -450,11 +1062,64 @@ spec:
                         additionalProperties:
                           type: string
                         maxProperties: 64
+                        nullable: true
+                      port:
+                        description: The port that replicas connect to.
+                        type: integer
+                        minimum: 1
+                        maximum: 65535
+                        format: int64
+                        default: 3306
+                      nodePort:
+                        description: The node port. By default Kubernetes chooses one.
+                        type: integer
+                        minimum: 1
+                        maximum: 65535
+                        format: int64
+                      externalTrafficPolicy:
+                        description: 'Cluster (the default): every host forwards connections. Local: only hosts with a pod
+                          do, which preserves the replica''s address.'
+                        type: string
+                        enum:
+                        - Cluster
+                        - Local
+                      loadBalancerClass:
+                        description: The load balancer implementation. Immutable.
+                        type: string
+                        minLength: 1
+                        maxLength: 316
+                      loadBalancerSourceRanges:
+                        description: Address ranges that may connect to the load balancer, such as 10.0.0.0/8.
+                        type: array
+                        maxItems: 64
+                        items:
+                          type: string
+                          pattern: ^([0-9]{1,3}(\.[0-9]{1,3}){3}/[0-9]{1,2}|[0-9a-fA-F:]+/[0-9]{1,3})$
+                          maxLength: 43
+                      ipFamilyPolicy:
+                        description: Whether the Service is single-stack or dual-stack (IPv4 and IPv6).
+                        type: string
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                    x-kubernetes-validations:
+                    - rule: '!has(self.annotations) || self.annotations.all(k, !k.startsWith(''kingbus.io/''))'
+                      message: 'annotations must not use the reserved prefix kingbus.io/: use names of your own'
+                      fieldPath: .annotations
+                    - rule: self.type != 'ClusterIP' || (!has(self.nodePort) && !has(self.externalTrafficPolicy))
+                      message: 'nodePort and externalTrafficPolicy do not apply to type ClusterIP: set type to NodePort or
+                        LoadBalancer, or remove them'
+                      fieldPath: .type
+                    - rule: self.type == 'LoadBalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))
+                      message: 'loadBalancerClass and loadBalancerSourceRanges are for a load balancer: set type to LoadBalancer,
+                        or remove them'
+                      fieldPath: .type
                     default:
                       type: ClusterIP
-                      annotations: {}
+                      port: 3306
                   replicas:
-                    description: '<name>-replicas: every ready pod.'
+                    description: The Service <name>-replicas, which selects every ready pod.
                     type: object
                     properties:
                       type:
@@ -471,77 +1136,659 @@ spec:
                         additionalProperties:
                           type: string
                         maxProperties: 64
+                        nullable: true
+                      port:
+                        description: The port that replicas connect to.
+                        type: integer
+                        minimum: 1
+                        maximum: 65535
+                        format: int64
+                        default: 3306
+                      nodePort:
+                        description: The node port. By default Kubernetes chooses one.
+                        type: integer
+                        minimum: 1
+                        maximum: 65535
+                        format: int64
+                      externalTrafficPolicy:
+                        description: 'Cluster (the default): every host forwards connections. Local: only hosts with a pod
+                          do, which preserves the replica''s address.'
+                        type: string
+                        enum:
+                        - Cluster
+                        - Local
+                      loadBalancerClass:
+                        description: The load balancer implementation. Immutable.
+                        type: string
+                        minLength: 1
+                        maxLength: 316
+                      loadBalancerSourceRanges:
+                        description: Address ranges that may connect to the load balancer, such as 10.0.0.0/8.
+                        type: array
+                        maxItems: 64
+                        items:
+                          type: string
+                          pattern: ^([0-9]{1,3}(\.[0-9]{1,3}){3}/[0-9]{1,2}|[0-9a-fA-F:]+/[0-9]{1,3})$
+                          maxLength: 43
+                      ipFamilyPolicy:
+                        description: Whether the Service is single-stack or dual-stack (IPv4 and IPv6).
+                        type: string
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                    x-kubernetes-validations:
+                    - rule: '!has(self.annotations) || self.annotations.all(k, !k.startsWith(''kingbus.io/''))'
+                      message: 'annotations must not use the reserved prefix kingbus.io/: use names of your own'
+                      fieldPath: .annotations
+                    - rule: self.type != 'ClusterIP' || (!has(self.nodePort) && !has(self.externalTrafficPolicy))
+                      message: 'nodePort and externalTrafficPolicy do not apply to type ClusterIP: set type to NodePort or
+                        LoadBalancer, or remove them'
+                      fieldPath: .type
+                    - rule: self.type == 'LoadBalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))
+                      message: 'loadBalancerClass and loadBalancerSourceRanges are for a load balancer: set type to LoadBalancer,
+                        or remove them'
+                      fieldPath: .type
                     default:
                       type: ClusterIP
-                      annotations: {}
+                      port: 3306
                 default:
                   leader:
                     type: ClusterIP
-                    annotations: {}
+                    port: 3306
                   replicas:
                     type: ClusterIP
-                    annotations: {}
+                    port: 3306
               monitoring:
-                description: Objects of the Prometheus operator.
+                description: Objects for the Prometheus operator.
                 type: object
                 properties:
                   podMonitor:
-                    description: Make a PodMonitor.
+                    description: Create a PodMonitor.
                     type: boolean
                     default: true
                   prometheusRule:
-                    description: Make a PrometheusRule with the alerts.
+                    description: Create a PrometheusRule with the alerts.
                     type: boolean
                     default: true
+                  labels:
+                    description: Labels of both objects, by which your Prometheus selects them. A default kube-prometheus-stack
+                      ignores them without the label release, whose value is the name of its Helm release.
+                    type: object
+                    additionalProperties:
+                      type: string
+                    maxProperties: 64
+                    nullable: true
+                x-kubernetes-validations:
+                - rule: '!has(self.labels) || self.labels.all(k, !k.startsWith(''kingbus.io/'') && !(k in [''app.kubernetes.io/name'',
+                    ''app.kubernetes.io/instance'', ''app.kubernetes.io/component'', ''app.kubernetes.io/part-of'', ''app.kubernetes.io/managed-by'']))'
+                  message: 'monitoring.labels sets a label that belongs to the operator (kingbus.io/*, or name, instance,
+                    component, part-of or managed-by of app.kubernetes.io): let Prometheus select by another label'
+                  fieldPath: .labels
                 default:
                   podMonitor: true
                   prometheusRule: true
               resources:
-                description: Resource requests and limits of the container.
+                description: 'Resource requests and limits of the container. Default: requests for a lightly loaded node,
+                  and no limits.'
+                properties: {claims: {items: {properties: {name: {type: string}, request: {type: string}}, type: object},
+                    type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}, requests: {
+                    additionalProperties: {x-kubernetes-int-or-string: true}, type: object}}
                 type: object
-                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
               nodeSelector:
                 description: Labels of the nodes that pods may run on.
                 type: object
                 additionalProperties:
                   type: string
                 maxProperties: 64
+                nullable: true
               affinity:
                 description: Affinity of the pods; by default they prefer different nodes.
+                properties: {nodeAffinity: {properties: {preferredDuringSchedulingIgnoredDuringExecution: {items: {properties: {
+                            preference: {properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {
+                                        type: string}, values: {items: {type: string}, type: array}}, type: object}, type: array},
+                                matchFields: {items: {properties: {key: {type: string}, operator: {type: string}, values: {
+                                        items: {type: string}, type: array}}, type: object}, type: array}}, type: object},
+                            weight: {type: integer}}, type: object}, type: array}, requiredDuringSchedulingIgnoredDuringExecution: {
+                        properties: {nodeSelectorTerms: {items: {properties: {matchExpressions: {items: {properties: {key: {
+                                        type: string}, operator: {type: string}, values: {items: {type: string}, type: array}},
+                                    type: object}, type: array}, matchFields: {items: {properties: {key: {type: string}, operator: {
+                                        type: string}, values: {items: {type: string}, type: array}}, type: object}, type: array}},
+                              type: object}, type: array}}, type: object}}, type: object}, podAffinity: {properties: {preferredDuringSchedulingIgnoredDuringExecution: {
+                        items: {properties: {podAffinityTerm: {properties: {labelSelector: {properties: {matchExpressions: {
+                                      items: {properties: {key: {type: string}, operator: {type: string}, values: {items: {
+                                              type: string}, type: array}}, type: object}, type: array}, matchLabels: {additionalProperties: {
+                                        type: string}, type: object}}, type: object}, matchLabelKeys: {items: {type: string},
+                                  type: array}, mismatchLabelKeys: {items: {type: string}, type: array}, namespaceSelector: {
+                                  properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {type: string},
+                                          values: {items: {type: string}, type: array}}, type: object}, type: array}, matchLabels: {
+                                      additionalProperties: {type: string}, type: object}}, type: object}, namespaces: {items: {
+                                    type: string}, type: array}, topologyKey: {type: string}}, type: object}, weight: {type: integer}},
+                          type: object}, type: array}, requiredDuringSchedulingIgnoredDuringExecution: {items: {properties: {
+                            labelSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {
+                                        type: string}, values: {items: {type: string}, type: array}}, type: object}, type: array},
+                                matchLabels: {additionalProperties: {type: string}, type: object}}, type: object}, matchLabelKeys: {
+                              items: {type: string}, type: array}, mismatchLabelKeys: {items: {type: string}, type: array},
+                            namespaceSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string},
+                                      operator: {type: string}, values: {items: {type: string}, type: array}}, type: object},
+                                  type: array}, matchLabels: {additionalProperties: {type: string}, type: object}}, type: object},
+                            namespaces: {items: {type: string}, type: array}, topologyKey: {type: string}}, type: object},
+                        type: array}}, type: object}, podAntiAffinity: {properties: {preferredDuringSchedulingIgnoredDuringExecution: {
+                        items: {properties: {podAffinityTerm: {properties: {labelSelector: {properties: {matchExpressions: {
+                                      items: {properties: {key: {type: string}, operator: {type: string}, values: {items: {
+                                              type: string}, type: array}}, type: object}, type: array}, matchLabels: {additionalProperties: {
+                                        type: string}, type: object}}, type: object}, matchLabelKeys: {items: {type: string},
+                                  type: array}, mismatchLabelKeys: {items: {type: string}, type: array}, namespaceSelector: {
+                                  properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {type: string},
+                                          values: {items: {type: string}, type: array}}, type: object}, type: array}, matchLabels: {
+                                      additionalProperties: {type: string}, type: object}}, type: object}, namespaces: {items: {
+                                    type: string}, type: array}, topologyKey: {type: string}}, type: object}, weight: {type: integer}},
+                          type: object}, type: array}, requiredDuringSchedulingIgnoredDuringExecution: {items: {properties: {
+                            labelSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {
+                                        type: string}, values: {items: {type: string}, type: array}}, type: object}, type: array},
+                                matchLabels: {additionalProperties: {type: string}, type: object}}, type: object}, matchLabelKeys: {
+                              items: {type: string}, type: array}, mismatchLabelKeys: {items: {type: string}, type: array},
+                            namespaceSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string},
+                                      operator: {type: string}, values: {items: {type: string}, type: array}}, type: object},
+                                  type: array}, matchLabels: {additionalProperties: {type: string}, type: object}}, type: object},
+                            namespaces: {items: {type: string}, type: array}, topologyKey: {type: string}}, type: object},
+                        type: array}}, type: object}}
                 type: object
-                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
               tolerations:
                 description: Tolerations of the pods.
                 type: array
                 maxItems: 64
                 items:
+                  properties: {effect: {type: string}, key: {type: string}, operator: {type: string}, tolerationSeconds: {
+                      type: integer}, value: {type: string}}
                   type: object
-                  x-kubernetes-preserve-unknown-fields: true
               topologySpreadConstraints:
-                description: Spread of the pods. The cluster's label selector is filled in where labelSelector is left out.
+                description: Topology spread constraints of the pods. labelSelector defaults to the cluster's pods.
                 type: array
                 maxItems: 16
                 items:
+                  properties: {labelSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {
+                                type: string}, values: {items: {type: string}, type: array}}, type: object}, type: array},
+                        matchLabels: {additionalProperties: {type: string}, type: object}}, type: object}, matchLabelKeys: {
+                      items: {type: string}, type: array}, maxSkew: {type: integer}, minDomains: {type: integer}, nodeAffinityPolicy: {
+                      type: string}, nodeTaintsPolicy: {type: string}, topologyKey: {type: string}, whenUnsatisfiable: {type: string}}
                   type: object
-                  x-kubernetes-preserve-unknown-fields: true
               priorityClassName:
                 description: Priority class of the pods.
                 type: string
+                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                minLength: 1
                 maxLength: 253
               podAnnotations:
-                description: Further annotations of the pods.
+                description: Additional annotations of the pods.
                 type: object
                 additionalProperties:
                   type: string
                 maxProperties: 64
+                nullable: true
               podLabels:
-                description: Further labels of the pods.
+                description: Additional labels of the pods.
                 type: object
                 additionalProperties:
                   type: string
                 maxProperties: 64
+                nullable: true
+              serviceAccountAnnotations:
+                description: Annotations of the pods' ServiceAccount, such as eks.amazonaws.com/role-arn for a cloud role.
+                  Requires permission to create pods.
+                type: object
+                additionalProperties:
+                  type: string
+                maxProperties: 64
+                nullable: true
+              podSecurityContext:
+                description: 'Replaces the pods'' default securityContext, which sets user and group 10001. On platforms that
+                  choose them, such as OpenShift, use {runAsNonRoot: true}. Requires permission to create pods.'
+                properties: {appArmorProfile: {properties: {localhostProfile: {type: string}, type: {type: string}}, type: object},
+                  fsGroup: {type: integer}, fsGroupChangePolicy: {type: string}, runAsGroup: {type: integer}, runAsNonRoot: {
+                    type: boolean}, runAsUser: {type: integer}, seLinuxChangePolicy: {type: string}, seLinuxOptions: {properties: {
+                      level: {type: string}, role: {type: string}, type: {type: string}, user: {type: string}}, type: object},
+                  seccompProfile: {properties: {localhostProfile: {type: string}, type: {type: string}}, type: object}, supplementalGroups: {
+                    items: {type: integer}, type: array}, supplementalGroupsPolicy: {type: string}, sysctls: {items: {properties: {
+                        name: {type: string}, value: {type: string}}, type: object}, type: array}, windowsOptions: {properties: {
+                      gmsaCredentialSpec: {type: string}, gmsaCredentialSpecName: {type: string}, hostProcess: {type: boolean},
+                      runAsUserName: {type: string}}, type: object}}
+                type: object
+                nullable: true
+              securityContext:
+                description: Replaces the container's default securityContext. Requires permission to create pods.
+                properties: {allowPrivilegeEscalation: {type: boolean}, appArmorProfile: {properties: {localhostProfile: {
+                        type: string}, type: {type: string}}, type: object}, capabilities: {properties: {add: {items: {type: string},
+                        type: array}, drop: {items: {type: string}, type: array}}, type: object}, privileged: {type: boolean},
+                  procMount: {type: string}, readOnlyRootFilesystem: {type: boolean}, runAsGroup: {type: integer}, runAsNonRoot: {
+                    type: boolean}, runAsUser: {type: integer}, seLinuxOptions: {properties: {level: {type: string}, role: {
+                        type: string}, type: {type: string}, user: {type: string}}, type: object}, seccompProfile: {properties: {
+                      localhostProfile: {type: string}, type: {type: string}}, type: object}, windowsOptions: {properties: {
+                      gmsaCredentialSpec: {type: string}, gmsaCredentialSpecName: {type: string}, hostProcess: {type: boolean},
+                      runAsUserName: {type: string}}, type: object}}
+                type: object
+                nullable: true
+              podTemplate:
+                description: Additions to the pods' metadata and spec, such as containers, volumes, and env and volumeMounts
+                  for the container kingbus. The operator's own settings take precedence. Requires permission to create pods.
+                type: object
+                properties:
+                  metadata:
+                    description: Additional labels and annotations.
+                    type: object
+                    properties:
+                      labels:
+                        description: Additional labels.
+                        type: object
+                        additionalProperties:
+                          type: string
+                        maxProperties: 64
+                        nullable: true
+                      annotations:
+                        description: Additional annotations.
+                        type: object
+                        additionalProperties:
+                          type: string
+                        maxProperties: 64
+                        nullable: true
+                    nullable: true
+                  spec:
+                    description: Additions to the pod spec.
+                    properties: {activeDeadlineSeconds: {type: integer}, affinity: {properties: {nodeAffinity: {properties: {
+                              preferredDuringSchedulingIgnoredDuringExecution: {items: {properties: {preference: {properties: {
+                                        matchExpressions: {items: {properties: {key: {type: string}, operator: {type: string},
+                                              values: {items: {type: string}, type: array}}, type: object}, type: array},
+                                        matchFields: {items: {properties: {key: {type: string}, operator: {type: string},
+                                              values: {items: {type: string}, type: array}}, type: object}, type: array}},
+                                      type: object}, weight: {type: integer}}, type: object}, type: array}, requiredDuringSchedulingIgnoredDuringExecution: {
+                                properties: {nodeSelectorTerms: {items: {properties: {matchExpressions: {items: {properties: {
+                                              key: {type: string}, operator: {type: string}, values: {items: {type: string},
+                                                type: array}}, type: object}, type: array}, matchFields: {items: {properties: {
+                                              key: {type: string}, operator: {type: string}, values: {items: {type: string},
+                                                type: array}}, type: object}, type: array}}, type: object}, type: array}},
+                                type: object}}, type: object}, podAffinity: {properties: {preferredDuringSchedulingIgnoredDuringExecution: {
+                                items: {properties: {podAffinityTerm: {properties: {labelSelector: {properties: {matchExpressions: {
+                                              items: {properties: {key: {type: string}, operator: {type: string}, values: {
+                                                    items: {type: string}, type: array}}, type: object}, type: array}, matchLabels: {
+                                              additionalProperties: {type: string}, type: object}}, type: object}, matchLabelKeys: {
+                                          items: {type: string}, type: array}, mismatchLabelKeys: {items: {type: string},
+                                          type: array}, namespaceSelector: {properties: {matchExpressions: {items: {properties: {
+                                                  key: {type: string}, operator: {type: string}, values: {items: {type: string},
+                                                    type: array}}, type: object}, type: array}, matchLabels: {additionalProperties: {
+                                                type: string}, type: object}}, type: object}, namespaces: {items: {type: string},
+                                          type: array}, topologyKey: {type: string}}, type: object}, weight: {type: integer}},
+                                  type: object}, type: array}, requiredDuringSchedulingIgnoredDuringExecution: {items: {properties: {
+                                    labelSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string},
+                                              operator: {type: string}, values: {items: {type: string}, type: array}}, type: object},
+                                          type: array}, matchLabels: {additionalProperties: {type: string}, type: object}},
+                                      type: object}, matchLabelKeys: {items: {type: string}, type: array}, mismatchLabelKeys: {
+                                      items: {type: string}, type: array}, namespaceSelector: {properties: {matchExpressions: {
+                                          items: {properties: {key: {type: string}, operator: {type: string}, values: {items: {
+                                                  type: string}, type: array}}, type: object}, type: array}, matchLabels: {
+                                          additionalProperties: {type: string}, type: object}}, type: object}, namespaces: {
+                                      items: {type: string}, type: array}, topologyKey: {type: string}}, type: object}, type: array}},
+                            type: object}, podAntiAffinity: {properties: {preferredDuringSchedulingIgnoredDuringExecution: {
+                                items: {properties: {podAffinityTerm: {properties: {labelSelector: {properties: {matchExpressions: {
+                                              items: {properties: {key: {type: string}, operator: {type: string}, values: {
+                                                    items: {type: string}, type: array}}, type: object}, type: array}, matchLabels: {
+                                              additionalProperties: {type: string}, type: object}}, type: object}, matchLabelKeys: {
+                                          items: {type: string}, type: array}, mismatchLabelKeys: {items: {type: string},
+                                          type: array}, namespaceSelector: {properties: {matchExpressions: {items: {properties: {
+                                                  key: {type: string}, operator: {type: string}, values: {items: {type: string},
+                                                    type: array}}, type: object}, type: array}, matchLabels: {additionalProperties: {
+                                                type: string}, type: object}}, type: object}, namespaces: {items: {type: string},
+                                          type: array}, topologyKey: {type: string}}, type: object}, weight: {type: integer}},
+                                  type: object}, type: array}, requiredDuringSchedulingIgnoredDuringExecution: {items: {properties: {
+                                    labelSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string},
+                                              operator: {type: string}, values: {items: {type: string}, type: array}}, type: object},
+                                          type: array}, matchLabels: {additionalProperties: {type: string}, type: object}},
+                                      type: object}, matchLabelKeys: {items: {type: string}, type: array}, mismatchLabelKeys: {
+                                      items: {type: string}, type: array}, namespaceSelector: {properties: {matchExpressions: {
+                                          items: {properties: {key: {type: string}, operator: {type: string}, values: {items: {
+                                                  type: string}, type: array}}, type: object}, type: array}, matchLabels: {
+                                          additionalProperties: {type: string}, type: object}}, type: object}, namespaces: {
+                                      items: {type: string}, type: array}, topologyKey: {type: string}}, type: object}, type: array}},
+                            type: object}}, type: object}, automountServiceAccountToken: {type: boolean}, containers: {items: {
+                          properties: {args: {items: {type: string}, type: array}, command: {items: {type: string}, type: array},
+                            env: {items: {properties: {name: {type: string}, value: {type: string}, valueFrom: {properties: {
+                                      configMapKeyRef: {properties: {key: {type: string}, name: {type: string}, optional: {
+                                            type: boolean}}, type: object}, fieldRef: {properties: {apiVersion: {type: string},
+                                          fieldPath: {type: string}}, type: object}, fileKeyRef: {properties: {key: {type: string},
+                                          optional: {type: boolean}, path: {type: string}, volumeName: {type: string}}, type: object},
+                                      resourceFieldRef: {properties: {containerName: {type: string}, divisor: {x-kubernetes-int-or-string: true},
+                                          resource: {type: string}}, type: object}, secretKeyRef: {properties: {key: {type: string},
+                                          name: {type: string}, optional: {type: boolean}}, type: object}}, type: object}},
+                                type: object}, type: array}, envFrom: {items: {properties: {configMapRef: {properties: {name: {
+                                        type: string}, optional: {type: boolean}}, type: object}, prefix: {type: string},
+                                  secretRef: {properties: {name: {type: string}, optional: {type: boolean}}, type: object}},
+                                type: object}, type: array}, image: {type: string}, imagePullPolicy: {type: string}, lifecycle: {
+                              properties: {postStart: {properties: {exec: {properties: {command: {items: {type: string}, type: array}},
+                                      type: object}, httpGet: {properties: {host: {type: string}, httpHeaders: {items: {properties: {
+                                              name: {type: string}, value: {type: string}}, type: object}, type: array}, path: {
+                                          type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {type: string},
+                                        scheme: {type: string}}, type: object}, sleep: {properties: {seconds: {type: integer}},
+                                      type: object}, tcpSocket: {properties: {host: {type: string}, port: {x-kubernetes-int-or-string: true}},
+                                      type: object}}, type: object}, preStop: {properties: {exec: {properties: {command: {
+                                          items: {type: string}, type: array}}, type: object}, httpGet: {properties: {host: {
+                                          type: string}, httpHeaders: {items: {properties: {name: {type: string}, value: {
+                                                type: string}}, type: object}, type: array}, path: {type: string}, port: {
+                                          x-kubernetes-int-or-string: true}, protocol: {type: string}, scheme: {type: string}},
+                                      type: object}, sleep: {properties: {seconds: {type: integer}}, type: object}, tcpSocket: {
+                                      properties: {host: {type: string}, port: {x-kubernetes-int-or-string: true}}, type: object}},
+                                  type: object}, stopSignal: {type: string}}, type: object}, livenessProbe: {properties: {
+                                exec: {properties: {command: {items: {type: string}, type: array}}, type: object}, failureThreshold: {
+                                  type: integer}, grpc: {properties: {mode: {type: string}, port: {type: integer}, service: {
+                                      type: string}}, type: object}, httpGet: {properties: {host: {type: string}, httpHeaders: {
+                                      items: {properties: {name: {type: string}, value: {type: string}}, type: object}, type: array},
+                                    path: {type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {type: string},
+                                    scheme: {type: string}}, type: object}, initialDelaySeconds: {type: integer}, periodSeconds: {
+                                  type: integer}, successThreshold: {type: integer}, tcpSocket: {properties: {host: {type: string},
+                                    port: {x-kubernetes-int-or-string: true}}, type: object}, terminationGracePeriodSeconds: {
+                                  type: integer}, timeoutSeconds: {type: integer}}, type: object}, name: {type: string}, ports: {
+                              items: {properties: {containerPort: {type: integer}, hostIP: {type: string}, hostPort: {type: integer},
+                                  name: {type: string}, protocol: {type: string}}, type: object}, type: array}, readinessProbe: {
+                              properties: {exec: {properties: {command: {items: {type: string}, type: array}}, type: object},
+                                failureThreshold: {type: integer}, grpc: {properties: {mode: {type: string}, port: {type: integer},
+                                    service: {type: string}}, type: object}, httpGet: {properties: {host: {type: string},
+                                    httpHeaders: {items: {properties: {name: {type: string}, value: {type: string}}, type: object},
+                                      type: array}, path: {type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {
+                                      type: string}, scheme: {type: string}}, type: object}, initialDelaySeconds: {type: integer},
+                                periodSeconds: {type: integer}, successThreshold: {type: integer}, tcpSocket: {properties: {
+                                    host: {type: string}, port: {x-kubernetes-int-or-string: true}}, type: object}, terminationGracePeriodSeconds: {
+                                  type: integer}, timeoutSeconds: {type: integer}}, type: object}, resizePolicy: {items: {
+                                properties: {resourceName: {type: string}, restartPolicy: {type: string}}, type: object},
+                              type: array}, resources: {properties: {claims: {items: {properties: {name: {type: string}, request: {
+                                        type: string}}, type: object}, type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true},
+                                  type: object}, requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}},
+                              type: object}, restartPolicy: {type: string}, restartPolicyRules: {items: {properties: {action: {
+                                    type: string}, exitCodes: {properties: {operator: {type: string}, values: {items: {type: integer},
+                                        type: array}}, type: object}}, type: object}, type: array}, securityContext: {properties: {
+                                allowPrivilegeEscalation: {type: boolean}, appArmorProfile: {properties: {localhostProfile: {
+                                      type: string}, type: {type: string}}, type: object}, capabilities: {properties: {add: {
+                                      items: {type: string}, type: array}, drop: {items: {type: string}, type: array}}, type: object},
+                                privileged: {type: boolean}, procMount: {type: string}, readOnlyRootFilesystem: {type: boolean},
+                                runAsGroup: {type: integer}, runAsNonRoot: {type: boolean}, runAsUser: {type: integer}, seLinuxOptions: {
+                                  properties: {level: {type: string}, role: {type: string}, type: {type: string}, user: {
+                                      type: string}}, type: object}, seccompProfile: {properties: {localhostProfile: {type: string},
+                                    type: {type: string}}, type: object}, windowsOptions: {properties: {gmsaCredentialSpec: {
+                                      type: string}, gmsaCredentialSpecName: {type: string}, hostProcess: {type: boolean},
+                                    runAsUserName: {type: string}}, type: object}}, type: object}, startupProbe: {properties: {
+                                exec: {properties: {command: {items: {type: string}, type: array}}, type: object}, failureThreshold: {
+                                  type: integer}, grpc: {properties: {mode: {type: string}, port: {type: integer}, service: {
+                                      type: string}}, type: object}, httpGet: {properties: {host: {type: string}, httpHeaders: {
+                                      items: {properties: {name: {type: string}, value: {type: string}}, type: object}, type: array},
+                                    path: {type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {type: string},
+                                    scheme: {type: string}}, type: object}, initialDelaySeconds: {type: integer}, periodSeconds: {
+                                  type: integer}, successThreshold: {type: integer}, tcpSocket: {properties: {host: {type: string},
+                                    port: {x-kubernetes-int-or-string: true}}, type: object}, terminationGracePeriodSeconds: {
+                                  type: integer}, timeoutSeconds: {type: integer}}, type: object}, stdin: {type: boolean},
+                            stdinOnce: {type: boolean}, terminationMessagePath: {type: string}, terminationMessagePolicy: {
+                              type: string}, tty: {type: boolean}, volumeDevices: {items: {properties: {devicePath: {type: string},
+                                  name: {type: string}}, type: object}, type: array}, volumeMounts: {items: {properties: {
+                                  bindMountOptions: {items: {type: string}, type: array}, mountPath: {type: string}, mountPropagation: {
+                                    type: string}, name: {type: string}, readOnly: {type: boolean}, recursiveReadOnly: {type: string},
+                                  subPath: {type: string}, subPathExpr: {type: string}}, type: object}, type: array}, workingDir: {
+                              type: string}}, type: object}, type: array}, dnsConfig: {properties: {nameservers: {items: {
+                              type: string}, type: array}, options: {items: {properties: {name: {type: string}, value: {type: string}},
+                              type: object}, type: array}, searches: {items: {type: string}, type: array}}, type: object},
+                      dnsPolicy: {type: string}, enableServiceLinks: {type: boolean}, evictionResponders: {items: {properties: {
+                            name: {type: string}, priority: {type: integer}}, type: object}, type: array}, hostAliases: {
+                        items: {properties: {hostnames: {items: {type: string}, type: array}, ip: {type: string}}, type: object},
+                        type: array}, hostIPC: {type: boolean}, hostNetwork: {type: boolean}, hostPID: {type: boolean}, hostUsers: {
+                        type: boolean}, hostname: {type: string}, hostnameOverride: {type: string}, imagePullSecrets: {items: {
+                          properties: {name: {type: string}}, type: object}, type: array}, initContainers: {items: {properties: {
+                            args: {items: {type: string}, type: array}, command: {items: {type: string}, type: array}, env: {
+                              items: {properties: {name: {type: string}, value: {type: string}, valueFrom: {properties: {
+                                      configMapKeyRef: {properties: {key: {type: string}, name: {type: string}, optional: {
+                                            type: boolean}}, type: object}, fieldRef: {properties: {apiVersion: {type: string},
+                                          fieldPath: {type: string}}, type: object}, fileKeyRef: {properties: {key: {type: string},
+                                          optional: {type: boolean}, path: {type: string}, volumeName: {type: string}}, type: object},
+                                      resourceFieldRef: {properties: {containerName: {type: string}, divisor: {x-kubernetes-int-or-string: true},
+                                          resource: {type: string}}, type: object}, secretKeyRef: {properties: {key: {type: string},
+                                          name: {type: string}, optional: {type: boolean}}, type: object}}, type: object}},
+                                type: object}, type: array}, envFrom: {items: {properties: {configMapRef: {properties: {name: {
+                                        type: string}, optional: {type: boolean}}, type: object}, prefix: {type: string},
+                                  secretRef: {properties: {name: {type: string}, optional: {type: boolean}}, type: object}},
+                                type: object}, type: array}, image: {type: string}, imagePullPolicy: {type: string}, lifecycle: {
+                              properties: {postStart: {properties: {exec: {properties: {command: {items: {type: string}, type: array}},
+                                      type: object}, httpGet: {properties: {host: {type: string}, httpHeaders: {items: {properties: {
+                                              name: {type: string}, value: {type: string}}, type: object}, type: array}, path: {
+                                          type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {type: string},
+                                        scheme: {type: string}}, type: object}, sleep: {properties: {seconds: {type: integer}},
+                                      type: object}, tcpSocket: {properties: {host: {type: string}, port: {x-kubernetes-int-or-string: true}},
+                                      type: object}}, type: object}, preStop: {properties: {exec: {properties: {command: {
+                                          items: {type: string}, type: array}}, type: object}, httpGet: {properties: {host: {
+                                          type: string}, httpHeaders: {items: {properties: {name: {type: string}, value: {
+                                                type: string}}, type: object}, type: array}, path: {type: string}, port: {
+                                          x-kubernetes-int-or-string: true}, protocol: {type: string}, scheme: {type: string}},
+                                      type: object}, sleep: {properties: {seconds: {type: integer}}, type: object}, tcpSocket: {
+                                      properties: {host: {type: string}, port: {x-kubernetes-int-or-string: true}}, type: object}},
+                                  type: object}, stopSignal: {type: string}}, type: object}, livenessProbe: {properties: {
+                                exec: {properties: {command: {items: {type: string}, type: array}}, type: object}, failureThreshold: {
+                                  type: integer}, grpc: {properties: {mode: {type: string}, port: {type: integer}, service: {
+                                      type: string}}, type: object}, httpGet: {properties: {host: {type: string}, httpHeaders: {
+                                      items: {properties: {name: {type: string}, value: {type: string}}, type: object}, type: array},
+                                    path: {type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {type: string},
+                                    scheme: {type: string}}, type: object}, initialDelaySeconds: {type: integer}, periodSeconds: {
+                                  type: integer}, successThreshold: {type: integer}, tcpSocket: {properties: {host: {type: string},
+                                    port: {x-kubernetes-int-or-string: true}}, type: object}, terminationGracePeriodSeconds: {
+                                  type: integer}, timeoutSeconds: {type: integer}}, type: object}, name: {type: string}, ports: {
+                              items: {properties: {containerPort: {type: integer}, hostIP: {type: string}, hostPort: {type: integer},
+                                  name: {type: string}, protocol: {type: string}}, type: object}, type: array}, readinessProbe: {
+                              properties: {exec: {properties: {command: {items: {type: string}, type: array}}, type: object},
+                                failureThreshold: {type: integer}, grpc: {properties: {mode: {type: string}, port: {type: integer},
+                                    service: {type: string}}, type: object}, httpGet: {properties: {host: {type: string},
+                                    httpHeaders: {items: {properties: {name: {type: string}, value: {type: string}}, type: object},
+                                      type: array}, path: {type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {
+                                      type: string}, scheme: {type: string}}, type: object}, initialDelaySeconds: {type: integer},
+                                periodSeconds: {type: integer}, successThreshold: {type: integer}, tcpSocket: {properties: {
+                                    host: {type: string}, port: {x-kubernetes-int-or-string: true}}, type: object}, terminationGracePeriodSeconds: {
+                                  type: integer}, timeoutSeconds: {type: integer}}, type: object}, resizePolicy: {items: {
+                                properties: {resourceName: {type: string}, restartPolicy: {type: string}}, type: object},
+                              type: array}, resources: {properties: {claims: {items: {properties: {name: {type: string}, request: {
+                                        type: string}}, type: object}, type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true},
+                                  type: object}, requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}},
+                              type: object}, restartPolicy: {type: string}, restartPolicyRules: {items: {properties: {action: {
+                                    type: string}, exitCodes: {properties: {operator: {type: string}, values: {items: {type: integer},
+                                        type: array}}, type: object}}, type: object}, type: array}, securityContext: {properties: {
+                                allowPrivilegeEscalation: {type: boolean}, appArmorProfile: {properties: {localhostProfile: {
+                                      type: string}, type: {type: string}}, type: object}, capabilities: {properties: {add: {
+                                      items: {type: string}, type: array}, drop: {items: {type: string}, type: array}}, type: object},
+                                privileged: {type: boolean}, procMount: {type: string}, readOnlyRootFilesystem: {type: boolean},
+                                runAsGroup: {type: integer}, runAsNonRoot: {type: boolean}, runAsUser: {type: integer}, seLinuxOptions: {
+                                  properties: {level: {type: string}, role: {type: string}, type: {type: string}, user: {
+                                      type: string}}, type: object}, seccompProfile: {properties: {localhostProfile: {type: string},
+                                    type: {type: string}}, type: object}, windowsOptions: {properties: {gmsaCredentialSpec: {
+                                      type: string}, gmsaCredentialSpecName: {type: string}, hostProcess: {type: boolean},
+                                    runAsUserName: {type: string}}, type: object}}, type: object}, startupProbe: {properties: {
+                                exec: {properties: {command: {items: {type: string}, type: array}}, type: object}, failureThreshold: {
+                                  type: integer}, grpc: {properties: {mode: {type: string}, port: {type: integer}, service: {
+                                      type: string}}, type: object}, httpGet: {properties: {host: {type: string}, httpHeaders: {
+                                      items: {properties: {name: {type: string}, value: {type: string}}, type: object}, type: array},
+                                    path: {type: string}, port: {x-kubernetes-int-or-string: true}, protocol: {type: string},
+                                    scheme: {type: string}}, type: object}, initialDelaySeconds: {type: integer}, periodSeconds: {
+                                  type: integer}, successThreshold: {type: integer}, tcpSocket: {properties: {host: {type: string},
+                                    port: {x-kubernetes-int-or-string: true}}, type: object}, terminationGracePeriodSeconds: {
+                                  type: integer}, timeoutSeconds: {type: integer}}, type: object}, stdin: {type: boolean},
+                            stdinOnce: {type: boolean}, terminationMessagePath: {type: string}, terminationMessagePolicy: {
+                              type: string}, tty: {type: boolean}, volumeDevices: {items: {properties: {devicePath: {type: string},
+                                  name: {type: string}}, type: object}, type: array}, volumeMounts: {items: {properties: {
+                                  bindMountOptions: {items: {type: string}, type: array}, mountPath: {type: string}, mountPropagation: {
+                                    type: string}, name: {type: string}, readOnly: {type: boolean}, recursiveReadOnly: {type: string},
+                                  subPath: {type: string}, subPathExpr: {type: string}}, type: object}, type: array}, workingDir: {
+                              type: string}}, type: object}, type: array}, nodeName: {type: string}, nodeSelector: {additionalProperties: {
+                          type: string}, type: object}, os: {properties: {name: {type: string}}, type: object}, overhead: {
+                        additionalProperties: {x-kubernetes-int-or-string: true}, type: object}, preemptionPolicy: {type: string},
+                      priority: {type: integer}, priorityClassName: {type: string}, readinessGates: {items: {properties: {
+                            conditionType: {type: string}}, type: object}, type: array}, resourceClaims: {items: {properties: {
+                            name: {type: string}, resourceClaimName: {type: string}, resourceClaimTemplateName: {type: string}},
+                          type: object}, type: array}, resources: {properties: {claims: {items: {properties: {name: {type: string},
+                                request: {type: string}}, type: object}, type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true},
+                            type: object}, requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}},
+                        type: object}, restartPolicy: {type: string}, runtimeClassName: {type: string}, schedulerName: {type: string},
+                      schedulingGates: {items: {properties: {name: {type: string}}, type: object}, type: array}, schedulingGroup: {
+                        properties: {podGroupName: {type: string}}, type: object}, securityContext: {properties: {appArmorProfile: {
+                            properties: {localhostProfile: {type: string}, type: {type: string}}, type: object}, fsGroup: {
+                            type: integer}, fsGroupChangePolicy: {type: string}, runAsGroup: {type: integer}, runAsNonRoot: {
+                            type: boolean}, runAsUser: {type: integer}, seLinuxChangePolicy: {type: string}, seLinuxOptions: {
+                            properties: {level: {type: string}, role: {type: string}, type: {type: string}, user: {type: string}},
+                            type: object}, seccompProfile: {properties: {localhostProfile: {type: string}, type: {type: string}},
+                            type: object}, supplementalGroups: {items: {type: integer}, type: array}, supplementalGroupsPolicy: {
+                            type: string}, sysctls: {items: {properties: {name: {type: string}, value: {type: string}}, type: object},
+                            type: array}, windowsOptions: {properties: {gmsaCredentialSpec: {type: string}, gmsaCredentialSpecName: {
+                                type: string}, hostProcess: {type: boolean}, runAsUserName: {type: string}}, type: object}},
+                        type: object}, serviceAccount: {type: string}, serviceAccountName: {type: string}, setHostnameAsFQDN: {
+                        type: boolean}, shareProcessNamespace: {type: boolean}, subdomain: {type: string}, terminationGracePeriodSeconds: {
+                        type: integer}, tolerations: {items: {properties: {effect: {type: string}, key: {type: string}, operator: {
+                              type: string}, tolerationSeconds: {type: integer}, value: {type: string}}, type: object}, type: array},
+                      topologySpreadConstraints: {items: {properties: {labelSelector: {properties: {matchExpressions: {items: {
+                                    properties: {key: {type: string}, operator: {type: string}, values: {items: {type: string},
+                                        type: array}}, type: object}, type: array}, matchLabels: {additionalProperties: {
+                                    type: string}, type: object}}, type: object}, matchLabelKeys: {items: {type: string},
+                              type: array}, maxSkew: {type: integer}, minDomains: {type: integer}, nodeAffinityPolicy: {type: string},
+                            nodeTaintsPolicy: {type: string}, topologyKey: {type: string}, whenUnsatisfiable: {type: string}},
+                          type: object}, type: array}, volumes: {items: {properties: {awsElasticBlockStore: {properties: {
+                                fsType: {type: string}, partition: {type: integer}, readOnly: {type: boolean}, volumeID: {
+                                  type: string}}, type: object}, azureDisk: {properties: {cachingMode: {type: string}, diskName: {
+                                  type: string}, diskURI: {type: string}, fsType: {type: string}, kind: {type: string}, readOnly: {
+                                  type: boolean}}, type: object}, azureFile: {properties: {readOnly: {type: boolean}, secretName: {
+                                  type: string}, shareName: {type: string}}, type: object}, cephfs: {properties: {monitors: {
+                                  items: {type: string}, type: array}, path: {type: string}, readOnly: {type: boolean}, secretFile: {
+                                  type: string}, secretRef: {properties: {name: {type: string}}, type: object}, user: {type: string}},
+                              type: object}, cinder: {properties: {fsType: {type: string}, readOnly: {type: boolean}, secretRef: {
+                                  properties: {name: {type: string}}, type: object}, volumeID: {type: string}}, type: object},
+                            configMap: {properties: {defaultMode: {type: integer}, defaultUser: {type: integer}, items: {
+                                  items: {properties: {key: {type: string}, mode: {type: integer}, path: {type: string}, user: {
+                                        type: integer}}, type: object}, type: array}, name: {type: string}, optional: {type: boolean}},
+                              type: object}, csi: {properties: {driver: {type: string}, fsType: {type: string}, nodePublishSecretRef: {
+                                  properties: {name: {type: string}}, type: object}, readOnly: {type: boolean}, volumeAttributes: {
+                                  additionalProperties: {type: string}, type: object}}, type: object}, downwardAPI: {properties: {
+                                defaultMode: {type: integer}, defaultUser: {type: integer}, items: {items: {properties: {
+                                      fieldRef: {properties: {apiVersion: {type: string}, fieldPath: {type: string}}, type: object},
+                                      mode: {type: integer}, path: {type: string}, resourceFieldRef: {properties: {containerName: {
+                                            type: string}, divisor: {x-kubernetes-int-or-string: true}, resource: {type: string}},
+                                        type: object}, user: {type: integer}}, type: object}, type: array}}, type: object},
+                            emptyDir: {properties: {medium: {type: string}, mode: {type: integer}, sizeLimit: {x-kubernetes-int-or-string: true}},
+                              type: object}, ephemeral: {properties: {volumeClaimTemplate: {properties: {metadata: {properties: {
+                                        annotations: {additionalProperties: {type: string}, type: object}, creationTimestamp: {
+                                          format: date-time, type: string}, deletionGracePeriodSeconds: {type: integer}, deletionTimestamp: {
+                                          format: date-time, type: string}, finalizers: {items: {type: string}, type: array},
+                                        generateName: {type: string}, generation: {type: integer}, labels: {additionalProperties: {
+                                            type: string}, type: object}, name: {type: string}, namespace: {type: string},
+                                        ownerReferences: {items: {properties: {apiVersion: {type: string}, blockOwnerDeletion: {
+                                                type: boolean}, controller: {type: boolean}, kind: {type: string}, name: {
+                                                type: string}, uid: {type: string}}, type: object}, type: array}, resourceVersion: {
+                                          type: string}, selfLink: {type: string}, uid: {type: string}}, type: object}, spec: {
+                                      properties: {accessModes: {items: {type: string}, type: array}, dataSource: {properties: {
+                                            apiGroup: {type: string}, kind: {type: string}, name: {type: string}}, type: object},
+                                        dataSourceRef: {properties: {apiGroup: {type: string}, kind: {type: string}, name: {
+                                              type: string}, namespace: {type: string}}, type: object}, resources: {properties: {
+                                            limits: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object},
+                                            requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}},
+                                          type: object}, selector: {properties: {matchExpressions: {items: {properties: {
+                                                  key: {type: string}, operator: {type: string}, values: {items: {type: string},
+                                                    type: array}}, type: object}, type: array}, matchLabels: {additionalProperties: {
+                                                type: string}, type: object}}, type: object}, storageClassName: {type: string},
+                                        volumeAttributesClassName: {type: string}, volumeMode: {type: string}, volumeName: {
+                                          type: string}}, type: object}}, type: object}}, type: object}, fc: {properties: {
+                                fsType: {type: string}, lun: {type: integer}, readOnly: {type: boolean}, targetWWNs: {items: {
+                                    type: string}, type: array}, wwids: {items: {type: string}, type: array}}, type: object},
+                            flexVolume: {properties: {driver: {type: string}, fsType: {type: string}, options: {additionalProperties: {
+                                    type: string}, type: object}, readOnly: {type: boolean}, secretRef: {properties: {name: {
+                                      type: string}}, type: object}}, type: object}, flocker: {properties: {datasetName: {
+                                  type: string}, datasetUUID: {type: string}}, type: object}, gcePersistentDisk: {properties: {
+                                fsType: {type: string}, partition: {type: integer}, pdName: {type: string}, readOnly: {type: boolean}},
+                              type: object}, gitRepo: {properties: {directory: {type: string}, repository: {type: string},
+                                revision: {type: string}}, type: object}, glusterfs: {properties: {endpoints: {type: string},
+                                path: {type: string}, readOnly: {type: boolean}}, type: object}, hostPath: {properties: {
+                                path: {type: string}, type: {type: string}}, type: object}, image: {properties: {pullPolicy: {
+                                  type: string}, reference: {type: string}}, type: object}, iscsi: {properties: {chapAuthDiscovery: {
+                                  type: boolean}, chapAuthSession: {type: boolean}, fsType: {type: string}, initiatorName: {
+                                  type: string}, iqn: {type: string}, iscsiInterface: {type: string}, lun: {type: integer},
+                                portals: {items: {type: string}, type: array}, readOnly: {type: boolean}, secretRef: {properties: {
+                                    name: {type: string}}, type: object}, targetPortal: {type: string}}, type: object}, name: {
+                              type: string}, nfs: {properties: {path: {type: string}, readOnly: {type: boolean}, server: {
+                                  type: string}}, type: object}, persistentVolumeClaim: {properties: {claimName: {type: string},
+                                readOnly: {type: boolean}}, type: object}, photonPersistentDisk: {properties: {fsType: {type: string},
+                                pdID: {type: string}}, type: object}, portworxVolume: {properties: {fsType: {type: string},
+                                readOnly: {type: boolean}, volumeID: {type: string}}, type: object}, projected: {properties: {
+                                defaultMode: {type: integer}, defaultUser: {type: integer}, sources: {items: {properties: {
+                                      clusterTrustBundle: {properties: {labelSelector: {properties: {matchExpressions: {items: {
+                                                  properties: {key: {type: string}, operator: {type: string}, values: {items: {
+                                                        type: string}, type: array}}, type: object}, type: array}, matchLabels: {
+                                                additionalProperties: {type: string}, type: object}}, type: object}, name: {
+                                            type: string}, optional: {type: boolean}, path: {type: string}, signerName: {
+                                            type: string}, user: {type: integer}}, type: object}, configMap: {properties: {
+                                          items: {items: {properties: {key: {type: string}, mode: {type: integer}, path: {
+                                                  type: string}, user: {type: integer}}, type: object}, type: array}, name: {
+                                            type: string}, optional: {type: boolean}}, type: object}, downwardAPI: {properties: {
+                                          items: {items: {properties: {fieldRef: {properties: {apiVersion: {type: string},
+                                                    fieldPath: {type: string}}, type: object}, mode: {type: integer}, path: {
+                                                  type: string}, resourceFieldRef: {properties: {containerName: {type: string},
+                                                    divisor: {x-kubernetes-int-or-string: true}, resource: {type: string}},
+                                                  type: object}, user: {type: integer}}, type: object}, type: array}}, type: object},
+                                      podCertificate: {properties: {certificateChainPath: {type: string}, credentialBundlePath: {
+                                            type: string}, keyPath: {type: string}, keyType: {type: string}, maxExpirationSeconds: {
+                                            type: integer}, signerName: {type: string}, user: {type: integer}, userAnnotations: {
+                                            additionalProperties: {type: string}, type: object}}, type: object}, secret: {
+                                        properties: {items: {items: {properties: {key: {type: string}, mode: {type: integer},
+                                                path: {type: string}, user: {type: integer}}, type: object}, type: array},
+                                          name: {type: string}, optional: {type: boolean}}, type: object}, serviceAccountToken: {
+                                        properties: {audience: {type: string}, expirationSeconds: {type: integer}, path: {
+                                            type: string}, user: {type: integer}}, type: object}}, type: object}, type: array}},
+                              type: object}, quobyte: {properties: {group: {type: string}, readOnly: {type: boolean}, registry: {
+                                  type: string}, tenant: {type: string}, user: {type: string}, volume: {type: string}}, type: object},
+                            rbd: {properties: {fsType: {type: string}, image: {type: string}, keyring: {type: string}, monitors: {
+                                  items: {type: string}, type: array}, pool: {type: string}, readOnly: {type: boolean}, secretRef: {
+                                  properties: {name: {type: string}}, type: object}, user: {type: string}}, type: object},
+                            scaleIO: {properties: {fsType: {type: string}, gateway: {type: string}, protectionDomain: {type: string},
+                                readOnly: {type: boolean}, secretRef: {properties: {name: {type: string}}, type: object},
+                                sslEnabled: {type: boolean}, storageMode: {type: string}, storagePool: {type: string}, system: {
+                                  type: string}, volumeName: {type: string}}, type: object}, secret: {properties: {defaultMode: {
+                                  type: integer}, defaultUser: {type: integer}, items: {items: {properties: {key: {type: string},
+                                      mode: {type: integer}, path: {type: string}, user: {type: integer}}, type: object},
+                                  type: array}, optional: {type: boolean}, secretName: {type: string}}, type: object}, storageos: {
+                              properties: {fsType: {type: string}, readOnly: {type: boolean}, secretRef: {properties: {name: {
+                                      type: string}}, type: object}, volumeName: {type: string}, volumeNamespace: {type: string}},
+                              type: object}, vsphereVolume: {properties: {fsType: {type: string}, storagePolicyID: {type: string},
+                                storagePolicyName: {type: string}, volumePath: {type: string}}, type: object}}, type: object},
+                        type: array}}
+                    type: object
+                    nullable: true
+                nullable: true
+              updates:
+                description: When pods may be restarted without a spec change, mainly after an operator upgrade.
+                type: object
+                properties:
+                  approval:
+                    description: With Manual, each update waits until the annotation kingbus.io/approved-update names it.
+                      The condition Progressing shows the command.
+                    type: string
+                    enum:
+                    - Automatic
+                    - Manual
+                    default: Automatic
+                  windows:
+                    description: 'Times at which an update may start, in UTC, such as 02:00-05:00, or Sat,Sun 22:00-04:00
+                      (which ends on the next day). Default: any time.'
+                    type: array
+                    maxItems: 32
+                    items:
+                      type: string
+                      pattern: ^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]$
+                      maxLength: 40
+                default:
+                  approval: Automatic
+                  windows: []
+              operatorClass:
+                description: 'The class of the operator that manages this cluster. Default: the operator that has no class.'
+                type: string
+                maxLength: 63
               paused:
-                description: The operator only looks and reports; it changes nothing. The nodes go on, elections included.
+                description: If true, the operator only reports status and changes nothing. The nodes keep running and electing
+                  leaders.
                 type: boolean
                 default: false
             required:
@@ -549,37 +1796,55 @@ spec:
             - storage
             x-kubernetes-validations:
             - rule: self.replicas in [1, 3, 5, 7]
-              message: 'replicas must be 1, 3, 5 or 7: an even number of members bears no more failures than one less'
+              message: 'replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below
+                it'
               fieldPath: .replicas
-            - rule: self.source.serverId != self.access.serverId
-              message: 'source.serverId and access.serverId must differ: the first names the cluster to the source, the second
-                to the replicas'
+            - rule: '!has(self.source.serverId) || !has(self.access.serverId) || self.source.serverId != self.access.serverId'
+              message: 'source.serverId and access.serverId must differ: the source sees the first, and replicas see the second'
               fieldPath: .access
+            - rule: '!has(self.access.users) || self.access.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name
+                != self.source.credentialsSecretRef.name && (!has(self.source.failover.adminSecretRef) || u.queryAs.passwordSecretRef.name
+                != self.source.failover.adminSecretRef.name))'
+              message: 'queryAs must not use the Secret of the replication account or of the failover admin account: create
+                a separate account on the source, with its own Secret'
+              fieldPath: .access
+            - rule: '!has(self.bootstrap) || !has(self.bootstrap.archive) || has(self.archive)'
+              message: 'bootstrap.archive needs spec.archive: copy that section from the lost cluster'
+              fieldPath: .bootstrap
             - rule: '!has(self.podLabels) || self.podLabels.all(k, !k.startsWith(''kingbus.io/'') && !k.startsWith(''app.kubernetes.io/'')
                 && !k.contains(''statefulset.kubernetes.io/''))'
               message: 'podLabels may not set labels of kingbus.io, app.kubernetes.io or statefulset.kubernetes.io, which
                 select the cluster''s pods: use names of your own'
               fieldPath: .podLabels
+            - rule: '!has(self.podAnnotations) || self.podAnnotations.all(k, !k.startsWith(''kingbus.io/''))'
+              message: 'podAnnotations must not use the reserved prefix kingbus.io/: use names of your own'
+              fieldPath: .podAnnotations
+            - rule: '!has(self.serviceAccountAnnotations) || self.serviceAccountAnnotations.all(k, !k.startsWith(''kingbus.io/''))'
+              message: 'serviceAccountAnnotations must not use the reserved prefix kingbus.io/: use names of your own'
+              fieldPath: .serviceAccountAnnotations
           status:
             type: object
             properties:
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The generation of the spec that this status describes.
                 type: integer
                 format: int64
               phase:
-                description: Pending, Running, Progressing, Degraded or Paused, in a word.
+                description: Pending, Running, Progressing, Degraded or Paused.
+                type: string
+              verdict:
+                description: A one-line health summary.
                 type: string
               replicas:
-                description: Pods that there are.
+                description: Number of pods.
                 type: integer
                 format: int64
               readyReplicas:
-                description: Pods that are ready.
+                description: Number of ready pods.
                 type: integer
                 format: int64
               ready:
-                description: Ready pods of the wanted number, such as 3/3.
+                description: Ready pods out of the desired number, such as 3/3.
                 type: string
               selector:
                 description: Label selector of the pods, for the scale subresource.
@@ -588,18 +1853,18 @@ spec:
                 description: Name of the leader's pod.
                 type: string
               term:
-                description: Raft's term.
+                description: The current Raft term.
                 type: integer
                 format: int64
               currentImage:
                 description: The image that all pods run; during an upgrade the old one.
                 type: string
               source:
-                description: The link to the source.
+                description: The connection to the source.
                 type: object
                 properties:
                   endpoint:
-                    description: The address that the leader is connected to, or tries.
+                    description: The address that the leader is connected or connecting to.
                     type: string
                   state:
                     description: Connected, Connecting, Stopped or Refused.
@@ -608,20 +1873,25 @@ spec:
                     description: Whether transactions are acknowledged to the source.
                     type: boolean
                   lagSeconds:
-                    description: How far the cluster is behind the source.
+                    description: Replication lag behind the source, in seconds.
                     type: number
+                nullable: true
               gtid:
                 description: GTID sets.
                 type: object
                 properties:
                   executed:
-                    description: Transactions that the cluster holds or has held.
+                    description: Transactions that the cluster has received, including purged ones.
                     type: string
                   purged:
-                    description: Those of them that it does not hold any more.
+                    description: Transactions that the cluster has purged.
                     type: string
+                  position:
+                    description: The end of the log as FILE:POSITION, while the source has no GTIDs.
+                    type: string
+                nullable: true
               connectedReplicas:
-                description: Replicas that are connected to the cluster.
+                description: Number of replicas connected to the cluster.
                 type: integer
                 format: int64
               members:
@@ -641,14 +1911,93 @@ spec:
                       description: Whether the pod is ready.
                       type: boolean
                       default: false
+                    version:
+                      description: The Kingbus version that the pod runs.
+                      type: string
+                    volume:
+                      description: Name of its PersistentVolume.
+                      type: string
+                    problem:
+                      description: Why the pod is not ready.
+                      type: string
                     index:
-                      description: The last entry that is known to be durable there.
+                      description: Index of the last log entry known to be durable on this member.
                       type: integer
                       format: int64
                   required:
                   - pod
+              clusterId:
+                description: Id of the cluster that the volumes belong to. While it is set, no other cluster is bootstrapped.
+                type: string
+              certificateEnds:
+                description: When the pods' certificate expires. It is renewed when a third of its lifetime is left.
+                type: string
+                format: date-time
+              lastRecoverableTime:
+                description: 'With an archive: the latest time that point-in-time recovery can reach. Updated once a minute.'
+                type: string
+                format: date-time
+              lastBackup:
+                description: The newest backup in the archive, whether archive.backups or a person took it.
+                type: object
+                properties:
+                  id:
+                    description: Its id, as `kingbus backup list` shows it.
+                    type: string
+                  time:
+                    description: When it began.
+                    type: string
+                    format: date-time
+                required:
+                - time
+                nullable: true
+              rejoins:
+                description: 'With source.failover.rejoin: the last attempt for each server.'
+                type: array
+                maxItems: 32
+                items:
+                  type: object
+                  properties:
+                    server:
+                      description: Its address.
+                      type: string
+                    promotion:
+                      description: The number of the promotion that replaced it.
+                      type: integer
+                      format: int64
+                    state:
+                      description: Waiting, Running, Failed (it is retried), Refused, Rejoined, Rewound or Left.
+                      type: string
+                    message:
+                      description: The outcome, and after a refusal what to do.
+                      type: string
+                  required:
+                  - server
+                  - promotion
+                  - state
+              savedErrant:
+                description: The newest saved errant transactions, until they are dismissed.
+                type: array
+                maxItems: 32
+                items:
+                  type: object
+                  properties:
+                    id:
+                      description: The id for `kubectl kingbus source errant`.
+                      type: string
+                    server:
+                      description: The address of the former source.
+                      type: string
+                    message:
+                      description: How many there are, and where.
+                      type: string
+                  required:
+                  - id
+                  - server
+                  - message
               conditions:
-                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded.
+                description: Ready, QuorumHealthy, SourceConnected, Progressing and Degraded. With source.failover also Protected
+                  and SourceRoutable, and with an archive also Archived.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:
@@ -658,18 +2007,19 @@ spec:
                   type: object
                   properties:
                     type:
-                      description: Ready, QuorumHealthy, SourceConnected, Progressing or Degraded.
+                      description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable
+                        or Archived.
                       type: string
                       maxLength: 316
                     status:
-                      description: Whether it holds.
+                      description: True, False or Unknown.
                       type: string
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                     observedGeneration:
-                      description: The generation of the spec that this was said about.
+                      description: The generation of the spec that this condition describes.
                       type: integer
                       format: int64
                     lastTransitionTime:
@@ -677,11 +2027,11 @@ spec:
                       type: string
                       format: date-time
                     reason:
-                      description: One word, for programs.
+                      description: A machine-readable reason.
                       type: string
                       maxLength: 1024
                     message:
-                      description: A sentence, for people.
+                      description: A human-readable explanation.
                       type: string
                       maxLength: 32768
                   required:
@@ -692,5 +2042,5 @@ spec:
                   - message
         x-kubernetes-validations:
         - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$') && size(self.metadata.name) <= 40
-          message: 'metadata.name must be at most 40 lower-case letters, digits and ''-'', begin with a letter and end with
-            a letter or digit, because Services and pods are named after it: choose such a name'
+          message: 'metadata.name must be at most 40 lower-case letters, digits and ''-'', start with a letter and end with
+            a letter or digit, because Services and pods are named after it: choose another name'
