@@ -17,14 +17,14 @@ spec:
           automountServiceAccountToken: false
           securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
           initContainers:
-            - name: tools  # copies the server's client programs, which the Kingbus image lacks
+            - name: tools  # copies the server's client, which the Kingbus image lacks
               image: &mysql mysql:8.4  # the source's release
               command:
                 - sh
                 - -ec
                 - |
                   mkdir -p /tools/bin /tools/lib
-                  for name in mysql mysqldump mariadb mariadb-dump; do
+                  for name in mysql mariadb; do
                     program=$(command -v $name) || continue
                     libraries=$(ldd "$program" | grep -o '/[^ ]*')
                     # Before version 2.34, glibc loads these to resolve host names.
@@ -34,7 +34,7 @@ spec:
                     printf '#!/bin/sh\nexec /tools/lib/%s --library-path /tools/lib /tools/lib/%s "$@"\n' $loader $name > /tools/bin/$name
                     chmod +x /tools/bin/$name
                   done
-                  ls /tools/bin | grep dump || { echo 'this image has no mysqldump or mariadb-dump: use that of your server'; exit 1; }
+                  ls /tools/bin | grep . || { echo 'this image has no mysql or mariadb client: use that of your server'; exit 1; }
               resources: {requests: {cpu: 50m, memory: 64Mi}}
               securityContext: &restricted {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
               volumeMounts:

@@ -17,6 +17,13 @@ from kingbus_operator.build.backups import COPY_TOOLS
 from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import FILE, node_config
 
+COPY_CLIENT = (
+    COPY_TOOLS.replace("mysql mysqldump mariadb mariadb-dump", "mysql mariadb")
+    .replace("grep dump", "grep .")
+    .replace("mysqldump or mariadb-dump", "mysql or mariadb client")
+)
+"""The operator's script without the dump tools, which a restore does not run."""
+
 
 @pytest.mark.parametrize("name", ["pod", "drill"])
 def test_restore_manifest_mounts_archive_config_and_secrets(namespace: Namespace, tmp_path: Path, name: str) -> None:
@@ -36,7 +43,7 @@ def test_restore_manifest_mounts_archive_config_and_secrets(namespace: Namespace
         "orders-restore": ("my.cnf", ""),
     }
     pod = manifest["spec"] if name == "pod" else manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
-    assert pod["initContainers"][0]["command"] == ["sh", "-ec", COPY_TOOLS]
+    assert pod["initContainers"][0]["command"] == ["sh", "-ec", COPY_CLIENT]
     (container,) = pod["containers"]
     mounts = {one["name"]: Path(f"{tmp_path}{one['mountPath']}") for one in container["volumeMounts"]}
     for volume in pod["volumes"]:

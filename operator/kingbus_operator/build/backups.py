@@ -42,7 +42,7 @@ for name in mysql mysqldump mariadb mariadb-dump; do
 done
 ls /tools/bin | grep dump || { echo 'this image has no mysqldump or mariadb-dump: use that of your server'; exit 1; }
 """
-"""The script of the init container. The manifests in deploy/restore have the same."""
+"""The script of the init container. The manifests in deploy/restore copy only the client, in the same way."""
 
 PRUNE_FAILED: Final = 90
 """The exit code after a stored backup and a failed prune. It fails the job at once: a retry would dump again."""
