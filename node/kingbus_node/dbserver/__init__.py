@@ -1,4 +1,4 @@
-"""Everything that Kingbus does on a MySQL or MariaDB server. The packages above decide; this one reads and acts.
+"""The shared code that reads and changes a MySQL or MariaDB server. The packages above decide what to do.
 
 `dialect`     how a flavor and version spells each statement, and what it can do; pure
 `client`      the connection and its login, and binlog dumps

@@ -1,1 +1,10 @@
-"""Recovery from an archive: to a point in time (start at `server` and `target`), or as a new cluster (`bootstrap`)."""
+"""Recovery from an archive.
+
+`target`         where a point-in-time recovery stops
+`served_log`     serves the archived binlogs up to there, without a cluster
+`plan`, `into`   ``restore --into``: its checks, and its steps
+`tables`         ``restore --table``
+`verify_backup`  ``backup verify``
+`script`         the SQL for a DBA who runs the replay by hand; frozen
+`bootstrap`      a new cluster from an archive
+"""
