@@ -130,7 +130,7 @@ def attach(
 
 
 def _ignore_provider_tables(session: DbaSession, channel: ReplicaChannel) -> None:
-    """Keep the changes of those tables of a managed source from stopping the channel, of which the copy has no exact
+    """Keep the changes of those tables of a provider from stopping the channel, of which the copy has no exact
     rows.
     """
     managed = session.after_changes(lambda: ManagedCopy.read(session))

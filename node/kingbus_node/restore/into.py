@@ -184,7 +184,7 @@ class RestoreInto:
             drop_added_tables(self._session, plan.tables)
 
     def _ignore_provider_tables(self, record: RestoreJournal) -> None:
-        """Leave out the changes of those tables of a managed source of which the backup has no exact rows."""
+        """Leave out the changes of those tables of a provider of which the backup has no exact rows."""
         managed, status = ManagedCopy.read(self._session), self._channel.status()
         if managed is None or not managed.ignored:
             return
