@@ -14,6 +14,7 @@ The functions are pure: a change returns the new value, which the caller propose
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, get_args
@@ -28,6 +29,8 @@ KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compres
 """The keys of `config.SourceSettings` that the cluster metadata stores; of ``tls`` only the mode."""
 
 _MODES: Final = get_args(TlsMode)
+_validated: Final[deque[tuple[Config, dict[str, Json], SourceSettings]]] = deque(maxlen=4)
+"""Recent results of `_stored_settings`. A leader asks many times in each round, and validation is slow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +169,13 @@ def for_display(config: Config, metadata: Metadata) -> StoredSettings:
 
 def _stored_settings(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings from the cluster metadata, without this node's limits on TLS mode and password use."""
-    return with_source(config, _configured(config, metadata))
+    stored = _configured(config, metadata)
+    for known_config, known_stored, settings in tuple(_validated):
+        if known_config is config and known_stored == stored:
+            return settings
+    settings = with_source(config, stored)
+    _validated.append((config, stored, settings))
+    return settings
 
 
 def _is_laxer(settings: SourceSettings, other: SourceSettings) -> bool:
