@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 from collections.abc import Generator
 
@@ -10,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from support import outputs
 
-from kingbus_node.util.startup import limit_blas_threads
+from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 pytest.register_assert_rewrite("support.servers", "support.clusters", "support.filters")  # to show their values too
 pytest_plugins = ["support.servers.fixtures", "support.servers.compatibility", "support.costs", "support.selection"]
@@ -26,8 +25,10 @@ limit_blas_threads()  # for this process and its children
 os.environ.setdefault("GOGC", "400")  # kube-apiserver, etcd and the S3 server use more memory and less CPU time
 
 
-def pytest_collection_finish() -> None:
-    gc.freeze()  # otherwise every full garbage collection walks thousands of tests and modules
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    with loading_modules():  # otherwise every full garbage collection walks thousands of tests and modules
+        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -21,6 +21,7 @@ from pathlib import Path
 
 from scripts.release.image import EPOCH, ROOT, VERSION, Buildah
 from scripts.release.sbom import build_sbom
+from support import tarballs
 from support.tools import ToolMissing
 
 NAME = f"kingbus-{VERSION}"
@@ -47,7 +48,7 @@ def build_distributions(directory: Path) -> None:
         (wheel,) = made.glob("*.whl")
         shutil.copyfile(wheel, directory / wheel.name)
         with tarfile.open(made / f"{NAME}.tar.gz") as archive:
-            archive.extractall(made, filter="data")
+            tarballs.unpack(archive, made)
         pack(made / NAME, NAME, directory / f"{NAME}.tar.gz")
 
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from support import tarballs
 from support.servers.nodes import Placement
 
 from compatibility.versions import FIRST, Version, VersionedNode
@@ -71,7 +72,7 @@ def data_file(release: str, extension: str) -> Path:
 def extract(release: str, directory: Path) -> None:
     """Unpack the release's tarball into `directory`."""
     with tarfile.open(data_file(release, "tar.xz")) as archive:
-        archive.extractall(directory, filter="data")
+        tarballs.unpack(archive, directory)
 
 
 def archive_settings(directory: Path, kind: str) -> dict[str, object]:

@@ -14,6 +14,7 @@ from enum import StrEnum
 from pathlib import Path
 
 import pytest
+from support import tarballs
 from support.paths import ROOT
 from support.servers.fixtures import Pool
 from support.servers.nodes import ClusterProcess, NodeProcess
@@ -81,7 +82,7 @@ def released_code(release: str) -> Path:
         partial = target.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)
         with tarfile.open(fileobj=io.BytesIO(export.stdout)) as archive:
-            archive.extractall(partial, filter="data")
+            tarballs.unpack(archive, partial)
         with (partial / _MARKER_FILE).open("a") as file:
             file.write(_MARKER_CODE)
         return partial.rename(target)
@@ -133,7 +134,8 @@ def cluster_of(pool: Pool, source: SourceServer, nodes: list[VersionedNode]) -> 
     """Return a cluster of `nodes`, not started yet. The pool kills them and reports their logs."""
     cluster = ClusterProcess(source, pool.directory, size=0)
     cluster.nodes += nodes
-    pool._nodes += nodes
+    for node in nodes:
+        pool.own(node)
     return cluster
 
 

@@ -8,6 +8,7 @@ import tarfile
 from pathlib import Path
 
 from scripts.release.image import ROOT
+from support import tarballs
 from support.tools import cache_directory
 
 IMAGE = "localhost/kingbus:0.1.0"
@@ -24,6 +25,6 @@ def sources() -> Path | None:
             return None
         new = directory.with_suffix(".new")
         with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
-            archive.extractall(new, filter="data")
+            tarballs.unpack(archive, new)
         new.rename(directory)
     return directory

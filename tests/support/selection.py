@@ -25,10 +25,12 @@ def covers(entry, node_id):
 
 
 def pytest_ignore_collect(collection_path, config):
-    """Do not import the test files that the quick part has no use for."""
-    if config.getoption("--part") != "quick" or not collection_path.match("test_*.py"):
+    """Do not import the test files that the selected part has no use for."""
+    if not (part := config.getoption("--part")) or not collection_path.match("test_*.py"):
         return None
     file = str(collection_path.relative_to(ROOT))
+    if part == "rest":
+        return any(covers(entry, file) for entry in quick_entries()) or None
     return None if any(covers(entry.partition("::")[0], file) for entry in quick_entries()) else True
 
 
@@ -38,16 +40,16 @@ def pytest_collection_modifyitems(config, items):
     if not config.getoption("--on-request"):
         deselected |= {item for item in items if item.get_closest_marker("on_request") is not None}
     if part:
-        quick = _quick_tests([item for item in items if item not in deselected])
+        quick = _quick_tests([item for item in items if item not in deselected], check=part == "quick")
         deselected |= quick if part == "rest" else set(items) - quick
     config.hook.pytest_deselected(items=list(deselected))
     items[:] = [item for item in items if item not in deselected]
 
 
-def _quick_tests(items):
-    """Return the tests in quick.txt, each line of which must match one."""
+def _quick_tests(items, *, check):
+    """Return the tests in quick.txt. With `check`, each of its lines must match one."""
     found = {entry: [item for item in items if covers(entry, item.nodeid)] for entry in quick_entries()}
-    if unknown := [entry for entry, matches in found.items() if not matches]:
+    if check and (unknown := [entry for entry, matches in found.items() if not matches]):
         raise pytest.UsageError(f"{QUICK.name} lists tests that do not exist, or are long: {', '.join(unknown)}")
     return {item for matches in found.values() for item in matches}
 

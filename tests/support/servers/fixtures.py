@@ -91,6 +91,10 @@ class Pool:
     def _adopt(self, node: NodeProcess) -> None:
         """Take ownership of the node, and give it ready-made keys that no other node of the pool has."""
         install_keys(node.data / "keys", len(self._nodes))
+        self.own(node)
+
+    def own(self, node: NodeProcess) -> None:
+        """Take a node that the test has created. The pool kills it."""
         if self._fork_nodes:
             node.execute = _fork_or_execute
         self._nodes.append(node)
