@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
+    ConsensusError,
     NotLeaderError,
 )
 
@@ -214,6 +216,27 @@ def test_suspended_leader_transfers_leadership_until_resumed(lab: Lab) -> None:
     leader = lab.write("ready")
     if leader is not old:
         assert leader.cluster.transfer(old.name, new_deadline()) == old.name
+
+
+def test_priority_of_a_node_that_cannot_reach_the_source_is_ignored(lab):
+    addresses = [lab.network.add_proxy() for _ in range(3)]
+    low, middle, high = (lab.add(one, addresses, priority=n, election_timeout=0.3) for n, one in enumerate(addresses))
+    for node in (low, middle, high):
+        node.start()
+    wait_until(lambda: high.cluster.is_leader, TIMEOUT, "the highest priority to lead")
+    for node in (low, middle):
+        node.cluster.ignore_priorities(frozenset(addresses[2:]))
+
+    def has_moved_up_to_middle():
+        if high.cluster.is_leader:
+            with contextlib.suppress(ConsensusError):
+                high.cluster.transfer(low.name, new_deadline())
+        return middle.cluster.is_leader
+
+    wait_until(has_moved_up_to_middle, TIMEOUT, "the next priority to lead")
+    for node in (low, middle):
+        node.cluster.ignore_priorities(frozenset())
+    wait_until(lambda: high.cluster.is_leader, TIMEOUT, "the highest priority to lead again")
 
 
 def test_leadership_follows_priority_and_avoids_witness(lab: Lab) -> None:
