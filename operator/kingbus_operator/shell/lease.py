@@ -138,15 +138,18 @@ class Lease:
         self._renewed = None
         try:
             # The Lease expires soon after this deadline, and shutdown must fit in the pod's grace period.
-            async with asyncio.timeout(self._deadline):
-                for _ in range(_RELEASE_ATTEMPTS):
-                    if await self._try_release():
-                        return
-            log.warning("could not release the Lease: it kept changing")
+            # This task is cancelled, so `asyncio.timeout` would not raise TimeoutError before Python 3.11.3.
+            await asyncio.wait_for(self._release_with_retries(), self._deadline)
         except TimeoutError:
             log.warning("could not release the Lease: no response for %.0f s", self._deadline)
         except ApiError as error:
             log.warning("could not release the Lease: %s", error)
+
+    async def _release_with_retries(self) -> None:
+        for _ in range(_RELEASE_ATTEMPTS):
+            if await self._try_release():
+                return
+        log.warning("could not release the Lease: it kept changing")
 
     async def _try_release(self) -> bool:
         """Try once to release the Lease. Return False on a conflict, usually with our own cancelled renewal."""
