@@ -461,7 +461,7 @@ class Sandbox:
         """Run transactions in the background. Assert that no replica stops with an error, and that all converge."""
         monitor = ReplicaMonitor(self.replicas)
         before = executed_gtids(self.source)
-        with self.workload.in_background(), repeating(monitor.poll, 0.1):
+        with self.workload.in_background(pause=0.005), repeating(monitor.poll, 0.1):
             yield monitor
         assert executed_gtids(self.source) != before, "there was no load"
         assert monitor.errors == [], "a replica stopped"

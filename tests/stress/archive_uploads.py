@@ -117,7 +117,7 @@ def run_leader_faults(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: in
         settings = {"archive": store.settings(gate.port, url=f"s3://binlogs/rough-{flavor}"), "storage": TINY_STORAGE}
         cluster = pool.cluster(workload.source, 3, settings)
         injector = _Injector(gate, random.Random(seed))
-        with workload.in_background():
+        with workload.in_background(pause=0.005):
             for number, step in zip(range(rounds), itertools.cycle(_STEPS)):
                 _lose_leader(cluster, gate, injector, step, killed=bool(number % 2))
                 workload.blobs((300_000,))

@@ -63,7 +63,7 @@ class Switches:
         """Start concurrent writers."""
         with ExitStack() as writers:
             for _ in range(WRITERS):
-                writers.enter_context(self.ensemble.workload.in_background())
+                writers.enter_context(self.ensemble.workload.in_background(pause=0.005))
             return writers.pop_all()
 
     def _promote(self, old: Server, new: Server) -> None:

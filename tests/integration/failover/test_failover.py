@@ -63,7 +63,7 @@ def test_failover_loses_no_acknowledged_commit(begin, release, faults):
 def test_killed_source_triggers_automatic_failover(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     stage = begin(mysql, mode="automatic")
     source, other = stage.servers
-    with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.05) as ledger:
         wait_until(lambda: ledger.progress > 3, 60, "clients to write")
         source.kill()
         assert stage.wait_source(other_than=source, timeout=120) is other
@@ -340,7 +340,7 @@ def test_documented_haproxy_config_routes_to_the_source(
     nodes = [Address("127.0.0.1", node.admin_port) for node in stage.cluster.nodes]
     proxy = haproxy.SourceProxy(configuration(servers, nodes, tls=False), tmp_path)
     with haproxy.running(proxy.file):
-        with Ledger(proxy.port, APPLICATION) as ledger:
+        with Ledger(proxy.port, APPLICATION, pause=0.05) as ledger:
             wait_writing(ledger)
             for _ in range(2):
                 promote_with_retry(stage)

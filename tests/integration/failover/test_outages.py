@@ -60,7 +60,7 @@ def failover_reason(stage):
 def test_source_with_a_bad_disk_is_replaced_and_its_waiting_commits_fail(begin, release, how, mode):
     stage = begin(release, mode=mode, options=DURABLE, failover={"stalled_after": "10s"}, launch=with_breakable_disk)
     source, other = stage.servers
-    with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
         wait_commits(ledger)
         with broken_disk(source, how):
             if mode == "manual":
@@ -117,7 +117,7 @@ def test_backup_lock_is_reported_but_only_a_partition_from_all_nodes_causes_a_fa
     def stall():
         return stage.cluster.wait_leader().status()["source"]["commit_stall_seconds"] or 0
 
-    with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
         with closing(source.connect()) as backup:
             backup.cursor().execute("FLUSH TABLES WITH READ LOCK")
             wait_verdict(stage.cluster, "commits are waiting for a global read lock")
@@ -137,7 +137,7 @@ def test_backup_lock_is_reported_but_only_a_partition_from_all_nodes_causes_a_fa
 def test_silent_source_is_replaced(begin):
     stage = begin(MYSQL, mode="automatic")
     source, other = stage.servers
-    with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
         wait_commits(ledger)
         os.kill(source.pid, signal.SIGSTOP)
         try:
@@ -156,7 +156,7 @@ def test_source_in_a_crash_loop_is_replaced_or_reported(begin, release, mode):
     def restarts():
         return sum(server["restarts"] for server in stage.cluster.wait_leader().status()["servers"])
 
-    with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
         for count in range(3):
             wait_commits(ledger)
             wait_until(lambda count=count: restarts() == count, 60, "the restart to be counted")
@@ -233,7 +233,7 @@ def cut_off_leader(cluster, proxy):
 def test_leader_that_is_cut_from_the_source_hands_over_and_keeps_the_route(begin):
     stage = begin(MARIADB)
     source = stage.servers[0]
-    with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
         cut_off_leader(stage.cluster, stage.proxy(source))
         wait_commits(ledger)
     assert stage.source() is source

@@ -43,7 +43,7 @@ def test_cut_source_connection_loses_and_duplicates_nothing(pool: Pool, flavor: 
     replica = chain.replica()
     proxy.cut_after(random_cuts(seed=1, count=SOURCE_CUTS + 1, most=3_000_000))  # a poll may use up one cut
     proxy.cut_now()
-    with workload.in_background():
+    with workload.in_background(pause=0.005):
         for seed in itertools.count():
             workload.random_transactions(seed, count=20)
             workload.many_rows()
@@ -82,7 +82,7 @@ def test_cut_replica_connection_loses_and_duplicates_nothing(chain: Chain) -> No
     proxy.cut_after(random_cuts(seed=2, count=REPLICA_CUTS, most=1_000_000))
     replicate(replica, Upstream(proxy.port))
     chain.workload.everything()
-    with chain.workload.in_background():
+    with chain.workload.in_background(pause=0.005):
         wait_until(lambda: _write_more(chain, proxy), 120, "all cuts")
     chain.converge(replica)
 

@@ -353,7 +353,7 @@ class Workload:
             self._run("BEGIN", *statements, "COMMIT")
 
     @contextmanager
-    def in_background(self) -> Iterator[None]:
+    def in_background(self, pause: float = 0.025) -> Iterator[None]:
         """Write transactions continuously inside the context, and reconnect if the source goes down."""
         connection: Connection[Cursor] | None = None
 
@@ -369,7 +369,7 @@ class Workload:
             except (pymysql.err.OperationalError, pymysql.err.InterfaceError):
                 connection = None
 
-        with repeating(write, 0.005):  # a steady load that leaves CPU time for the code under test
+        with repeating(write, pause):  # a steady load that leaves CPU time for the code under test
             yield
 
 
