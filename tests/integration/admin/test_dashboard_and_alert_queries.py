@@ -39,7 +39,7 @@ FAILOVER_ALERTS = (
     "KingbusRewindRefused",
     "KingbusErrantTransactionsSaved",
 )
-COMPARISON = re.compile(r'("[^"]*")|(?<![=!<>~])(==|!=|<=|>=|<|>)(?![=~])(?!\s*bool)')
+COMPARISON = re.compile(r'("[^"]*")|(?<![=!<>~])(==|!=|<=|>=|<|>)(?![=~"])(?!\s*bool)')
 
 
 def dashboard() -> dict[str, list[dict[str, object]]]:
