@@ -51,6 +51,7 @@ def test_other_version_completes_the_quorum_and_serves_same_bytes(mixed: MixedCl
     mixed.check_replication()
 
 
+@pytest.mark.long(but="531b651")
 @pytest.mark.parametrize("release", EARLIER)
 def test_earlier_release_leads_after_a_switchover_by_the_new_version(pool: Pool, release: str) -> None:
     mixed = MixedCluster(pool, release)

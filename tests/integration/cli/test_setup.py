@@ -105,6 +105,7 @@ def test_setup_can_be_rerun_after_write_failure(tmp_path: Path) -> None:
     assert known_hosts(tmp_path) == ["127.0.0.1", "127.0.0.2"]
 
 
+@pytest.mark.long(but="mysql")
 def test_setup_rejects_bad_input_and_extends_existing_cluster(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     source = pool.server({Flavor.MYSQL: "mysql-8.4", Flavor.MARIADB: "mariadb-10.11"}[flavor])
     source.sql("CREATE USER kingbus IDENTIFIED BY 'secret'", "GRANT REPLICATION SLAVE ON *.* TO kingbus")

@@ -43,6 +43,7 @@ def test_reader_that_blocks_the_applier_is_named_and_only_a_failover_kills_it(be
         idle.query(f"UPDATE {TABLE} SET extra = 1")
 
 
+@pytest.mark.long(but="mariadb-10.11")
 @BOTH
 def test_administrator_gets_in_after_the_leader_has_restarted_beside_a_full_pool(begin, release):
     stage = with_table(begin(release, nodes=1))

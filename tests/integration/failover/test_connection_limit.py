@@ -20,6 +20,7 @@ from kingbus_node.util.addresses import Address
 LIMIT = 10
 
 
+@pytest.mark.long(but="mysql-8.4")
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_max_connections_is_raised_only_while_commits_are_stuck(pool, release):
     plugin = {"plugin-load-add": "semisync_source.so"} if release == MYSQL else {}

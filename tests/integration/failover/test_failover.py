@@ -48,7 +48,6 @@ FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-of
     [
         pytest.param(MYSQL, FAULTS, id=MYSQL),
         pytest.param(MARIADB, FAULTS, id=MARIADB),
-        pytest.param(MYSQL_8_0, FAULTS[:2], id=f"{MYSQL_8_0}-short"),
         pytest.param(MYSQL_8_0, FAULTS, id=MYSQL_8_0, marks=pytest.mark.long),
         pytest.param("mysql-9.7", FAULTS, id="mysql-9.7", marks=pytest.mark.long),
     ],

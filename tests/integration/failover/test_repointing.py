@@ -88,6 +88,7 @@ def paused(node):
         node.resume()
 
 
+@pytest.mark.long(but=MARIADB)
 def test_switchover_takes_the_steps_of_its_dry_run_and_keeps_each_servers_settings(stage):
     first, second = roles(stage)
     cipher = "ECDHE-RSA-AES128-GCM-SHA256"
@@ -191,6 +192,7 @@ def test_switchover_does_not_wait_for_a_receiver_that_cannot_be_interrupted(begi
     wait_caught_up(source, candidate)
 
 
+@pytest.mark.long(but=MYSQL)
 def test_rejoin_moves_a_replica_off_a_dead_node_and_keeps_its_file_position(stage):
     source, candidate = roles(stage)
     now = channel(candidate)
@@ -207,6 +209,7 @@ def test_rejoin_moves_a_replica_off_a_dead_node_and_keeps_its_file_position(stag
     assert rows(candidate) == rows(source)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_rejoin_fails_if_the_applier_stops(stage):
     source, candidate = roles(stage)
     unlogged = ["SET sql_log_bin = 0"]

@@ -91,6 +91,7 @@ def test_crashed_source_is_rewound_and_can_be_promoted_again(stage, monkeypatch)
     assert_equal_replica(stage, new)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_hung_source_is_rewound_without_a_restart_and_its_client_sees_no_success(stage):
     old, new = roles(stage)
     with waiting_commit(stage, old, CHANGE) as succeeded:
@@ -118,6 +119,7 @@ def before_each_call(monkeypatch, owner, name, action):
     monkeypatch.setattr(owner, name, call)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_maintenance_is_rewound_on_a_replica_that_goes_on_applying(stage, monkeypatch):
     source, server = roles(stage)
     for statement in ("FLUSH SLOW LOGS", f"ANALYZE TABLE {TABLE}", "FLUSH LOCAL BINARY LOGS", "FLUSH PRIVILEGES"):
@@ -144,6 +146,7 @@ def test_maintenance_before_a_change_and_after_an_interruption_is_rewound(stage)
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_candidate_with_a_flush_is_rewound_and_promoted_while_the_source_is_down(stage):
     old, new = roles(stage)
     write_errant(new, "FLUSH SLOW LOGS")
@@ -248,6 +251,7 @@ def rebuild(stage, server):
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_delete_of_a_parent_without_children_is_rewound_under_writes(stage, family):
     source, server = family
     write_errant(server, "STOP REPLICA", delete_customer(2))
@@ -266,6 +270,7 @@ def test_delete_of_a_parent_without_children_is_rewound_under_writes(stage, fami
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_cascade_is_found_also_after_a_kill_and_needs_a_rebuild(stage, family, monkeypatch):
     _, server = family
     write_errant(server, delete_customer(1))
@@ -331,6 +336,7 @@ def test_replication_error_after_the_undo_asks_for_a_rebuild(stage, family):
     rebuild(stage, server)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_errant_change_that_other_transactions_have_followed_is_rewound(stage, family):
     source, server = family
     write_errant(server, "UPDATE crm.customers SET name = 'x' WHERE id = 2")
@@ -410,6 +416,7 @@ def test_command_continues_if_its_session_is_killed(stage):
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_half_rewound_server_is_no_candidate_and_continues_after_each_crash(stage):
     source, server = roles(stage)
     write_errant(server, CHANGE)
@@ -438,6 +445,7 @@ def test_transactions_in_several_files_and_of_several_packets_are_rewound(stage)
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_server_that_has_lost_its_own_transactions_applies_them(stage):
     old = lose_last_write(stage)
     server_id = old.value("SELECT @@server_id")

@@ -15,9 +15,9 @@ from kingbus_node.binlog.constants import MAX_PACKET, EventType, Flavor
 from kingbus_node.demo.servers.replication import FilePosition, wait_caught_up
 
 CUT_RATE = 0.02
-IN_CI = [("mysql-8.4", 1), ("mariadb-10.11", 2)]
+IN_CI = [("mariadb-10.11", 2)]
 LONG = [
-    *(("mariadb-10.11", 3), ("mysql-8.4", 4), ("mariadb-10.11", 5), ("mysql-8.4", 6)),
+    *(("mysql-8.4", 1), ("mariadb-10.11", 3), ("mysql-8.4", 4), ("mariadb-10.11", 5), ("mysql-8.4", 6)),
     *(("mysql-5.7", 7), ("mysql-8.0", 8), ("mysql-9.7", 9), ("mariadb-11.8", 10)),
 ]
 

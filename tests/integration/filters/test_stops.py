@@ -122,6 +122,7 @@ def test_changed_filter_takes_effect_between_two_transactions(start, release, po
     assert testbed.node.log.read_text().count("the filter or uncompress_events of 'shop' changed") == 1
 
 
+@pytest.mark.long(but="mysql-8.4")
 @pytest.mark.parametrize(
     "release",
     [

@@ -76,6 +76,7 @@ def test_nodes_can_log_in_to_replicas_that_are_found_or_named(pool):
     assert "once it is up" in run_prepare(source.port, f"--member 127.0.0.1:{hidden.port}", code=WORK_LEFT)
 
 
+@pytest.mark.long(but=MARIADB)
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_unlogged_account_is_mended_and_the_next_primary_needs_nothing(pool, release):
     servers = source, lacking, having = [pool.server(release) for _ in range(3)]

@@ -44,6 +44,7 @@ def refusal(source: Server, *candidates: Server, code: int = 1) -> str:
     return output
 
 
+@pytest.mark.long(but=MYSQL)
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_unrelated_server_is_refused_and_nothing_changes(pool, release):
     source, other, replica = (pool.server(release) for _ in range(3))

@@ -333,6 +333,7 @@ def test_setup_takes_the_result_and_later_changes_reach_every_host(mariadbs):
         connect(candidate.port, user="kingbus_admin", password=failover.admin_password_file.read_text()).close()
 
 
+@pytest.mark.long(but="mariadb-10.11")
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_new_cluster_is_as_strict_about_tls_as_the_option_file(pool, release):
     authority = Authority(Path("ca").absolute())

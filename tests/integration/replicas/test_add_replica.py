@@ -102,6 +102,7 @@ def test_clone_of_the_source_and_then_of_that_replica(shop: Shop, pool: Pool) ->
     assert len({server.value("SELECT @@server_id") for server in (shop.source, first, second)}) == 3
 
 
+@pytest.mark.long(but="mysql-8.4")
 @pytest.mark.parametrize("shop", ALL, indirect=True)
 def test_refusals_and_a_dry_run_change_nothing_and_the_real_run_has_that_sql(shop: Shop, pool: Pool) -> None:
     server, source = stock_server(shop, pool), shop.source

@@ -125,6 +125,7 @@ def test_interrupted_comparison_continues_and_the_probes_account_is_kept(shop: S
     assert server.sql("SHOW DATABASES LIKE 'kingbus%'") == []
 
 
+@pytest.mark.long(but="mariadb-10.11")
 @pytest.mark.parametrize("shop", [*BOTH[:1], "mysql-8.4"], indirect=True)
 def test_restore_by_a_role_keeps_the_servers_extensions_and_brings_histograms(shop: Shop, pool: Pool) -> None:
     server, own = pool.server(shop.release), pool.directory / "own.cnf"

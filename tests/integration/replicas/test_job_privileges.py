@@ -49,6 +49,7 @@ def refusal_of(result: Result) -> BaseException | None:
     return result.exception
 
 
+@pytest.mark.long(but="mysql-8.4")
 @pytest.mark.parametrize("shop", [MYSQL, MARIADB, *OTHERS], indirect=True)
 def test_one_grant_on_each_server_is_enough_and_the_donor_needs_no_super(shop: Shop, pool: Pool) -> None:
     server = pool.server(shop.release, STOCK_MYSQL if shop.is_mysql else {"server-id": 70})

@@ -200,6 +200,7 @@ def test_idle_replica_is_equal_without_a_lock_or_a_write(shop):
     assert traces() == before
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_equal_replica_is_never_different_under_writes(shop):
     with shop.writing():
         for _ in range(3):

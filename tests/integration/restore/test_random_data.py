@@ -10,6 +10,7 @@ NEWER = [("mysql-8.0", "mysql-8.4"), ("mariadb-10.11", "mariadb-11.8")]
 OTHER_RELEASES = [pytest.param(name, marks=pytest.mark.long) for name in ("mysql-8.0", "mysql-9.7", "mariadb-11.8")]
 
 
+@pytest.mark.long(but="mariadb-10.11")
 @pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11", *OTHER_RELEASES])
 def test_random_data_is_restored_exactly_and_only_changes_are_reported(pool, release):
     print(Copies(pool, release).check(SEED))

@@ -118,6 +118,7 @@ def test_replica_disconnected_at_rotate_resumes_in_next_file(chain: Chain) -> No
     assert read_position(replica)[0] == files(moved)[-1]["name"]
 
 
+@pytest.mark.long(but="mariadb")
 def test_replica_of_new_source_moves_to_node_by_listed_file_name(chain: Chain) -> None:
     """Follows docs/reference/replicas.md. With the source's own file name, the replica would get old rows."""
     second = start_candidate(chain)

@@ -62,6 +62,7 @@ def assert_no_position(node, flavor):
         assert rows(session, "SELECT COUNT(*) > 0 FROM shop.log") == [(1,)]
 
 
+@pytest.mark.long(but="mysql")
 @flavors
 def test_position_in_a_file_that_never_arrives_is_refused_after_a_switch(pool, flavor):
     chain = Chain.start(pool, flavor, settings=ONE_WORKER)
@@ -87,6 +88,7 @@ def test_position_in_a_file_that_never_arrives_is_refused_after_a_switch(pool, f
     assert (answer[0], int.from_bytes(answer[1:3], "little")) == (0xFF, 1236)
 
 
+@pytest.mark.long(but="mariadb")
 @flavors
 def test_reset_source_gives_no_position_while_reading_is_stopped(pool, flavor):
     """The new binlog has the old one's name and GTIDs, and its end is before, at, then after the end of the log."""

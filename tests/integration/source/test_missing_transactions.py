@@ -99,6 +99,7 @@ def crash(pool, flavor, *, options=None, then=(), replica_options=None):
     return Crash(node, replica, new, gtids, pool.directory)
 
 
+@pytest.mark.long(but="mysql")
 def test_cluster_continues_once_the_missing_transactions_are_applied(pool, flavor):
     newer = ["newer"] if flavor is Flavor.MYSQL else []
     it = crash(pool, flavor, then=newer)

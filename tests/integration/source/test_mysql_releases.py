@@ -21,6 +21,7 @@ from kingbus_node.demo.servers.replication import FilePosition, Upstream, replic
 TLS = ", SOURCE_SSL = 1, GET_SOURCE_PUBLIC_KEY = 0, SOURCE_COMPRESSION_ALGORITHMS = 'zstd'"
 
 
+@pytest.mark.long(but="mysql-8.0")
 @pytest.mark.parametrize("release", ["mysql-8.0", pytest.param("mysql-8.4", marks=pytest.mark.long), "mysql-9.7"])
 def test_release_works_as_source_and_replica(release: str, pool: Pool) -> None:
     """Uses TLS, zstd and semi-sync on both sides. One replica uses file and position, and requests the public key."""

@@ -404,6 +404,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
     return known
 
 
+@pytest.mark.long(but="mysql")
 def test_dns_change_is_followed_only_to_a_caught_up_server(
     names: dict[str, int], pool: Pool, flavor: Flavor, tmp_path: Path, reads: Reads
 ) -> None:

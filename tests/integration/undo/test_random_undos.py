@@ -10,6 +10,7 @@ from support.servers.fixtures import Pool
 from kingbus_node.binlog.constants import Flavor
 
 
+@pytest.mark.long(but="mariadb")
 def test_random_mistakes_are_undone_as_the_model_says(pool: Pool, flavor: Flavor) -> None:
     undos = Undos(pool, SOURCE[flavor], print)
     undos.check(seed=5 if flavor is Flavor.MYSQL else 1)
