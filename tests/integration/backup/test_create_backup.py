@@ -152,7 +152,6 @@ def test_dump_under_load_has_exactly_its_gtids(site: Site) -> None:
     assert {site.states()[made["id"]] for made in backups} == {"usable"}
 
 
-@pytest.mark.long(but="mysql-8.4")
 @EVERY_RELEASE
 def test_dump_has_programs_and_accounts(site: Site) -> None:
     site.source.sql(
@@ -166,7 +165,6 @@ def test_dump_has_programs_and_accounts(site: Site) -> None:
         assert expected in dump
 
 
-@pytest.mark.long(but="mariadb-10.11")
 @EVERY_RELEASE
 def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
     site.source.sql("CREATE TABLE shop.`odd ``é` (id INT) ENGINE=MyISAM")
@@ -188,7 +186,6 @@ def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
         assert b"Dump completed" in b"".join(dump.chunks(1 << 20))
 
 
-@pytest.mark.long(but="mysql-8.4")
 @EVERY_RELEASE
 def test_prepared_xa_transaction_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kingbus_node.provision.dump._ATTEMPTS", 2)
@@ -206,7 +203,6 @@ def test_prepared_xa_transaction_is_refused(site: Site, monkeypatch: pytest.Monk
             connection.query("XA COMMIT 0xFF00")
 
 
-@pytest.mark.long(but="mariadb-10.11")
 @EVERY_RELEASE
 def test_documented_privileges_suffice_and_fewer_are_refused(site: Site, tmp_path: Path, monkeypatch) -> None:
     more = {"mysql-5.7": "REPLICATION CLIENT"}.get(site.release, "REPLICATION CLIENT, XA_RECOVER_ADMIN")
@@ -221,7 +217,6 @@ def test_documented_privileges_suffice_and_fewer_are_refused(site: Site, tmp_pat
     assert b"its body" in site.fetch(site.created())
 
 
-@pytest.mark.long(but="mysql-8.4")
 @EVERY_RELEASE
 def test_dump_needs_no_program_and_logs_nothing(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -229,7 +224,6 @@ def test_dump_needs_no_program_and_logs_nothing(site: Site, tmp_path: Path, monk
     assert site.created()["gtids_after"] == before == executed_gtids(site.source)
 
 
-@pytest.mark.long(but="mariadb-10.11")
 @EVERY_RELEASE
 def test_long_query_leaves_its_table_usable(site: Site, monkeypatch) -> None:
     monkeypatch.setattr("kingbus_node.provision.dump._FLUSHABLE_WAIT", 1)
