@@ -25,6 +25,7 @@ def test_no_order_of_events_violates_an_invariant(name: str, bounds: Bounds) -> 
     assert result.states > 1000
 
 
+@pytest.mark.long
 def test_partial_search_after_disk_loss_finds_no_violation() -> None:
     """The complete search takes minutes: see `make explore`."""
     result = SCENARIOS["three, and one loses its disk"].search(seconds=20)

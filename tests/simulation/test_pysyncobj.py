@@ -6,9 +6,11 @@ import re
 import subprocess
 import sys
 
+import pytest
 from support.paths import ROOT
 
 
+@pytest.mark.long
 def test_pysyncobj_still_has_the_known_violations() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--core", "pysyncobj"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)

@@ -33,7 +33,7 @@ def stage(pool: Pool, flavor: Flavor) -> Iterator[ChaosTestbed]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_chaos_rounds_lose_and_duplicate_nothing(stage: ChaosTestbed) -> None:
     for number, faults in enumerate(ROUNDS, 1):
         result = run_round(stage, faults, number, random.Random(number))

@@ -49,6 +49,7 @@ def dba(pool, tmp_path):
     dba.shell.end()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_first_week_needs_few_commands_no_sql_and_few_restarts(dba, store):
     days = (

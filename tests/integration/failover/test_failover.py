@@ -46,7 +46,8 @@ FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-of
 @pytest.mark.parametrize(
     ("release", "faults"),
     [
-        pytest.param(MYSQL, FAULTS, id=MYSQL),
+        pytest.param(MYSQL, FAULTS[:2], id=f"{MYSQL}-short"),
+        pytest.param(MYSQL, FAULTS, id=MYSQL, marks=pytest.mark.long),
         pytest.param(MARIADB, FAULTS, id=MARIADB),
         pytest.param(MYSQL_8_0, FAULTS, id=MYSQL_8_0, marks=pytest.mark.long),
         pytest.param("mysql-9.7", FAULTS, id="mysql-9.7", marks=pytest.mark.long),

@@ -10,6 +10,6 @@ from support.servers.object_store import ObjectStore
 from kingbus_node.binlog.constants import Flavor
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_killed_commands_restore_exactly_under_load(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     Restores(pool, store, flavor, seed=1).run(3, print)

@@ -9,6 +9,6 @@ from support.servers.fixtures import Pool
 from kingbus_node.binlog.constants import Flavor
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_random_dumps_match_source(pool: Pool, flavor: Flavor) -> None:
     check(pool, flavor, 4, lambda _: None, phases=1, requests=40)

@@ -16,7 +16,6 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-KILLS = 10
 GROUPS = {
     "multi-primary": partial(ReplicationGroup.start, multi_primary=True),
     "galera-own-ids": GaleraCluster,
@@ -27,8 +26,9 @@ GROUPS = {
 }
 # A round is mostly a wait for the group's timeouts, so several groups run side by side.
 SIDE_BY_SIDE = [
-    pytest.param(("multi-primary", "galera-own-ids", "galera-shared-id"), id="default"),
-    pytest.param(("single-primary", "multi-primary-8.0", "galera-11.8"), id="others", marks=pytest.mark.long),
+    pytest.param(("multi-primary", "galera-own-ids", "galera-shared-id"), 3, id="short"),
+    pytest.param(("multi-primary", "galera-own-ids", "galera-shared-id"), 10, id="default", marks=pytest.mark.long),
+    pytest.param(("single-primary", "multi-primary-8.0", "galera-11.8"), 10, id="others", marks=pytest.mark.long),
 ]
 
 
@@ -47,9 +47,9 @@ def copy_under_writes(followed: FollowedGroup) -> Server:
         return followed.add_replica(followed.group.members[2])
 
 
-def kill_repeatedly(followed: FollowedGroup) -> None:
+def kill_repeatedly(followed: FollowedGroup, kills: int) -> None:
     with followed.selling():
-        for _ in range(KILLS):
+        for _ in range(kills):
             killed = followed.member
             killed.kill()
             followed.move_to(wait_until(lambda: next_writable(followed), 120, "a writable member"))
@@ -73,15 +73,15 @@ def assert_copies_equal_group(followed: FollowedGroup, replica: Server) -> None:
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("kinds", SIDE_BY_SIDE)
-def test_replica_and_restore_equal_group_after_ten_kills_of_the_read_member(pool, kinds):
+@pytest.mark.parametrize(("kinds", "kills"), SIDE_BY_SIDE)
+def test_replica_and_restore_equal_group_after_kills_of_the_read_member(pool, kinds, kills):
     with ThreadPoolExecutor(len(kinds)) as threads:
         groups = list(threads.map(lambda kind: GROUPS[kind](pool), kinds))
         followed = [FollowedGroup(pool, group) for group in groups]
 
         def survive(one: FollowedGroup) -> None:
             replica = copy_under_writes(one)
-            kill_repeatedly(one)
+            kill_repeatedly(one, kills)
             assert_copies_equal_group(one, replica)
 
         list(threads.map(survive, followed))

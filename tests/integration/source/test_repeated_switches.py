@@ -11,7 +11,7 @@ from kingbus_node.binlog.constants import Flavor
 SEED = 4
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_repeated_source_switches_are_transparent_to_replicas(pool: Pool, flavor: Flavor) -> None:
     done: list[str] = []
     try:
