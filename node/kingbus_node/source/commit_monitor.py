@@ -61,6 +61,7 @@ class CommitMonitor:
         self._target = target
         self._on_replicas = on_replicas
         self._identity: str | None = None  # of the connected server, if it was checked
+        self._login: tuple[object, ...] = ()  # its address, and the account
         self._replicas: int | None = None
         self._interrupter = Interrupter()
         self._connection: ServerConnection | None = None
@@ -146,16 +147,17 @@ class CommitMonitor:
             server.set_timeout(_TIMEOUT)
 
     def _connect(self, settings: SourceSettings, identity: str | None) -> ServerConnection:
-        endpoint = settings.endpoints[0]
-        if self._connection is None or self._connection.endpoint != endpoint or identity not in (None, self._identity):
+        endpoint, account = settings.endpoints[0], admin_settings(settings)
+        login = endpoint, account.user, account.user_file
+        if self._connection is None or self._login != login or identity not in (None, self._identity):
             self._disconnect()
             self._connection = ServerConnection.open(
-                endpoint, admin_settings(settings), self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
+                endpoint, account, self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
             )
             self._connection.set_timeout(_TIMEOUT)
             if identity is not None:
                 check_identity(self._connection, identity)
-            self._identity, self._sees_binlog = identity, True
+            self._login, self._identity, self._sees_binlog = login, identity, True
             self._sees_sessions = self._sees_bytes = read_grants(self._connection).has("PROCESS")
         return self._connection
 
