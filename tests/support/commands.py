@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import subprocess
 import sys
-
-from support.servers import preloaded
 
 KINGBUS = (sys.executable, "-m", "kingbus_node.cli")
 
@@ -17,24 +14,17 @@ def run(*command, check=True, stdin=None, text=True, timeout=240, cwd=None, env=
 
     `stdin` and the output are bytes if `text` is false. A `timeout` of None waits for ever.
     """
-    environment = os.environ if env is None else env
-    # Only tests fork: benchmarks and long runs start commands as users do.
-    if "PYTEST_CURRENT_TEST" in os.environ and not stdin and preloaded.can_fork(command, environment):
-        done = preloaded.run(command, environment, cwd, timeout)
-        if text:
-            done.stdout, done.stderr = (output.decode(errors="replace") for output in (done.stdout, done.stderr))
-    else:
-        done = subprocess.run(
-            command,
-            input=stdin or ("" if text else b""),
-            capture_output=True,
-            text=text,
-            errors="replace" if text else None,
-            timeout=timeout,
-            cwd=cwd,
-            env=env,
-            check=False,
-        )
+    done = subprocess.run(
+        command,
+        input=stdin or ("" if text else b""),
+        capture_output=True,
+        text=text,
+        errors="replace" if text else None,
+        timeout=timeout,
+        cwd=cwd,
+        env=env,
+        check=False,
+    )
     if check and done.returncode != 0:
         output = done.stdout + done.stderr if text else done.stderr.decode(errors="replace")
         raise AssertionError(f"{shlex.join(map(str, command))} exited with {done.returncode}:\n{output}")

@@ -1,13 +1,12 @@
-"""Starts nodes and commands by forking a process that has already imported their code.
+"""Starts nodes by forking a process that has already imported their code.
 
-Imports are most of what a start costs, and the suite starts thousands of processes. A fork is still a process of its
-own that runs the real command line. Only its `/proc` entry and its resident memory differ: tests that look at those
-carry the marker `exec_nodes`. What runs in a shell, as the manual's commands do, starts a new interpreter.
+Imports are most of what a node's start costs, and the suite starts several hundred. A forked node is still a process
+of its own that runs the real command line, and so is its first serve process. Only their `/proc` entries and their
+resident memory differ: tests that look at those carry the marker `exec_nodes`.
 """
 
 from __future__ import annotations
 
-import atexit
 import gc
 import multiprocessing
 import multiprocessing.connection
@@ -15,59 +14,36 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
-import time
 from pathlib import Path
 
 from kingbus_node.demo.waiting import wait_until
-from support.paths import ROOT
 from support.servers.spare_child import fork_spare, run_module
 
-_KINGBUS = [sys.executable, "-m", "kingbus_node.cli"]
+_PYTHON = [sys.executable, "-m"]
 _SERVE_PROCESS = "kingbus_node.serve.worker"
-_FILES = (path.relative_to(ROOT / "node") for path in (ROOT / "node" / "kingbus_node").rglob("[a-z]*.py"))
+_PYTHONPATH = os.environ.get("PYTHONPATH")
 _CONTEXT = multiprocessing.get_context("forkserver")
-_CONTEXT.set_forkserver_preload(sorted(".".join(path.with_suffix("").parts) for path in _FILES))
+_CONTEXT.set_forkserver_preload(["kingbus_node.cli", "kingbus_node.node", "kingbus_node.util.pki", _SERVE_PROCESS])
 _POLLING = threading.Lock()  # multiprocessing reports a wrong exit code if two threads poll at once
 
 
-def _read_at_start(environment):
-    return {
-        name: value for name, value in environment.items() if name.startswith(("PYTHON", "LANG", "LC_", "LD_", "SSL_"))
-    }
-
-
-_READ_AT_START = _read_at_start(os.environ)
-
-
 def can_fork(command, environment):
-    """Return whether a fork behaves like this command. A wrapper, or another PYTHONPATH or locale, does not."""
-    return list(command[:3]) == _KINGBUS and _read_at_start(environment) == _READ_AT_START
-
-
-def run(command, environment, cwd, timeout):
-    """Like `subprocess.run` without input, and with the output captured as bytes."""
-    with tempfile.NamedTemporaryFile() as output, tempfile.NamedTemporaryFile() as errors:
-        process = Forked(command, environment, output.name, errors.name, cwd)
-        try:
-            return subprocess.CompletedProcess(command, process.wait(timeout), output.read(), errors.read())
-        finally:
-            process.kill()
+    """Return whether a fork behaves like this command. A wrapper or another PYTHONPATH needs a new interpreter."""
+    return command[:2] == _PYTHON and environment.get("PYTHONPATH") == _PYTHONPATH
 
 
 class Forked:
     """Runs `python -m MODULE ARGUMENTS` in a session of its own. Offers the part of `subprocess.Popen` we need."""
 
-    def __init__(self, command, environment, log, errors=None, cwd=None):
+    def __init__(self, command, environment, log):
         self._command = command
-        arguments = list(map(os.fspath, command[2:])), dict(environment), log, errors or log, cwd or Path.cwd()
-        self._process = _CONTEXT.Process(target=_run, args=arguments, daemon=True)
+        self._process = _CONTEXT.Process(target=_run, args=(command[2:], dict(environment), str(log)), daemon=True)
         with _POLLING:
             self._process.start()
         self.pid = self._process.pid
         # Tests send signals to its process group.
-        wait_until(lambda: self.poll() is not None or self._has_session(), 60, "its session", interval=0.002)
+        wait_until(lambda: self.poll() is not None or self._has_session(), 60, "the node's session", interval=0.002)
 
     def _has_session(self):
         try:
@@ -95,20 +71,16 @@ class Forked:
         self.send_signal(signal.SIGKILL)
 
 
-def _run(arguments, environment, output, errors, cwd):
+def _run(arguments, environment, log):
     gc.freeze()  # a collection would copy every page that is shared with the fork server
-    for number, path in enumerate((os.devnull, output, errors)):
-        with Path(path).open("ab" if number else "rb") as file:
-            os.dup2(file.fileno(), number)
+    output = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    os.dup2(output, 1)
+    os.dup2(output, 2)
+    os.close(output)
     os.environ.clear()
-    os.environ.update({name: os.fspath(value) for name, value in environment.items()})
-    time.tzset()
-    tempfile.tempdir = None
-    os.chdir(cwd)
+    os.environ.update(environment)
     os.setsid()
-    if arguments[1:2] == ["node"]:
+    # Tests expect the archive process to be up when the node is ready, so there the serve process gets no head start.
+    if "\narchive:" not in "\n" + Path(arguments[-1]).read_text():
         fork_spare(_SERVE_PROCESS)
-    try:
-        run_module(arguments)
-    finally:
-        atexit._run_exitfuncs()  # multiprocessing skips them
+    run_module(arguments)
