@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 import click
 
@@ -34,10 +36,15 @@ from kingbus_node.provision.replica_plan import Method, Origin
 from kingbus_node.provision.report import FillReport
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.serve.users import plaintext_password
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.state import LogState
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.allocator import free_large_buffers
+
+_FIRST_BINLOG_WAIT: Final = 15.0
+"""Seconds. A new cluster connects to its source only when its last voter has caught up, after `members add` returns."""
+_POLL_INTERVAL: Final = 0.25
 
 
 def add(
@@ -122,12 +129,17 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     def forget_filtered(replica: str) -> None:
         client.send("DELETE", f"/v1/replicas/{replica}/filtered", seconds=COMMAND_TIMEOUT)
 
-    status = client.get("/v1/status")
-    if client.stale:
-        raise OperationError(f"{client.stale}. Try again, or name another node with --admin")
-    serving, state = client.get("/v1/serving"), read_state()
-    if state.executed is None:
-        raise OperationError("the cluster has no binlogs yet: see `kingbus status`")
+    deadline = time.monotonic() + _FIRST_BINLOG_WAIT
+    while True:
+        is_late, status = time.monotonic() >= deadline, client.get("/v1/status")
+        if client.stale:
+            raise OperationError(f"{client.stale}. Try again, or name another node with --admin")
+        serving, state = client.get("/v1/serving"), read_state()
+        if state.executed is not None:
+            break
+        if is_late or field(status, "source", "state") in (SourceState.REFUSED, SourceState.STOPPED):
+            raise OperationError("the cluster has no binlogs yet: see `kingbus status`")
+        time.sleep(_POLL_INTERVAL)
     return ClusterView(
         nodes=nodes or [Address.parse(str(node)) for node in items(field(serving, "nodes"))],
         source=Address.parse(str(field(status, "source", "endpoint")), MYSQL_PORT),

@@ -1,0 +1,35 @@
+"""A script runs its next command before a new cluster has read anything from the source."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from kingbus_node.cli import replicas_add
+from kingbus_node.cli.client import AdminClient
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.demo.waiting import wait_until
+
+
+def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
+    source = pool.server("mariadb-10.11")
+    source.stop()
+    node = pool.node(source, ready=False)
+    wait_until(lambda: node.status()["leader"], 60, "the node to lead")
+    client = AdminClient([f"http://127.0.0.1:{node.admin_port}"])
+
+    with mock.patch.object(replicas_add, "_FIRST_BINLOG_WAIT", 0.5), pytest.raises(OperationError, match="no binlogs"):
+        replicas_add.read_cluster(client)
+
+    get, asked = client.get, []
+
+    def get_and_start_the_source(path):
+        asked.append(path)
+        if asked.count("/v1/status") == 2:  # the first look has found no binlog
+            source.start()
+            node.start()
+        return get(path)
+
+    monkeypatch.setattr(client, "get", get_and_start_the_source)
+    assert replicas_add.read_cluster(client).state.executed is not None
