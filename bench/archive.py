@@ -36,6 +36,7 @@ from support.servers.workload import Workload
 from unit.store.samples import Source, write
 
 from kingbus_node.archive import uploader
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.nodes.node_process import Settings
@@ -44,7 +45,6 @@ from kingbus_node.demo.servers.managed import accounts
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
-from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
 

@@ -27,11 +27,11 @@ from support.servers.object_store import ObjectStore
 
 import kingbus_node
 from kingbus_node.archive.backups import BackupStore
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.restore.select_archive import open_archive
 
 _MYSQL = SOURCE[Flavor.MYSQL]
 _STOCK: Options = {"innodb-flush-log-at-trx-commit": 1, "sync-binlog": 1, "innodb-buffer-pool-size": "128M"}

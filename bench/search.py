@@ -35,6 +35,7 @@ from support.servers.raw import environment
 from support.servers.workload import Workload
 from unit.store.samples import write
 
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import FIRST_POSITION, EventType, Flavor
 from kingbus_node.binlog.event import Gtid
@@ -43,7 +44,6 @@ from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
 

@@ -76,10 +76,10 @@ from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.systemd import sd_notify
 
 if TYPE_CHECKING:  # only a node with an archive imports these
+    from kingbus_node.admin.archive_bootstrap import Bootstrap
     from kingbus_node.archive.client import ArchiveClient
     from kingbus_node.archive.controller import ArchiveController
     from kingbus_node.archive.existing import ExistingArchives
-    from kingbus_node.restore.bootstrap import Bootstrap
 
 logger = logging.getLogger(__name__)
 
@@ -215,9 +215,9 @@ class Node:
             self._log, cluster, policy_of(config.storage), clock=self._ingest, readers=known, disks=disks, archive=self
         )
         if self._archive is not None:
+            from kingbus_node.admin.archive_bootstrap import Bootstrap
             from kingbus_node.archive.controller import ArchiveController
             from kingbus_node.archive.existing import ExistingArchives
-            from kingbus_node.restore.bootstrap import Bootstrap
 
             self._bootstrap = Bootstrap(live, self._log, cluster)
             self._existing = ExistingArchives(config.archive, lambda: cluster.is_new)

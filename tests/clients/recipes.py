@@ -10,7 +10,7 @@ from support.servers.documents import blocks
 from support.servers.query_accounts import set_up_account
 
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.users.entries import READER_PRIVILEGES, privilege_names
+from kingbus_node.jobs.changes.users.entries import READER_PRIVILEGES, privilege_names
 
 DEBEZIUM = "docs/tasks/connect-debezium.md"
 OTHER_TOOLS = "docs/tasks/connect-other-cdc-tools.md"

@@ -29,8 +29,8 @@ from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, PROVISION_LOCK
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision import replica
-from kingbus_node.restore import into
+from kingbus_node.jobs.copies import replica
+from kingbus_node.jobs.recovery.restore import into
 
 MARIADB, MYSQL = "mariadb-10.11", "mysql-8.4"
 LOADING = "^RESET (MASTER|BINARY LOGS)"

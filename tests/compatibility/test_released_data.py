@@ -25,6 +25,7 @@ from compatibility.observe import (
 )
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
 from compatibility.versions import RELEASES, Version, cluster_of
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verify import walk
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.demo.servers.compare import table_sums
@@ -32,7 +33,6 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore.select_archive import open_archive
 
 
 @dataclass(frozen=True, slots=True)

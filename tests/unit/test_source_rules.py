@@ -15,7 +15,7 @@ PACKAGES = ("node/kingbus_node", "operator/kingbus_operator", "bench")
 MAY_SEND_STATEMENTS = (
     "node/kingbus_node/dbserver/",
     "node/kingbus_node/demo/",
-    "node/kingbus_node/restore/script",  # frozen
+    "node/kingbus_node/jobs/recovery/restore/script",  # frozen
     "bench/",
 )
 # A message may name a statement, so SHOW and CHANGE count only where a statement can begin, and before no prose.

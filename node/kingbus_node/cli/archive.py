@@ -97,10 +97,10 @@ def verify(context: click.Context, path: Path, archive: str | None) -> None:
     in cold storage are listed and skipped.
     """
     with needs_node_extra():
+        from kingbus_node.archive.select_archive import open_archive
         from kingbus_node.archive.verify import Verification
-        from kingbus_node.backup.verify import verify_backups
         from kingbus_node.config.loader import ConfigError, load_archive_config
-        from kingbus_node.restore.select_archive import open_archive
+        from kingbus_node.jobs.recovery.backup.verify import verify_backups
         from kingbus_node.store.errors import StoreError
     check = Verification()
     try:

@@ -72,8 +72,8 @@ def _reporting_errors() -> Iterator[None]:
 
 
 def _open_archive(path: Path, archive: str | None) -> ArchiveCatalog:
+    from kingbus_node.archive.select_archive import open_archive
     from kingbus_node.config.loader import load_archive_config
-    from kingbus_node.restore.select_archive import open_archive
 
     return open_archive(load_archive_config(path).archive, archive)
 
@@ -104,8 +104,8 @@ def create(
     write to a table outside InnoDB during the dump makes the command fail.
     """
     with _reporting_errors():
-        from kingbus_node.backup.create import create_backup
         from kingbus_node.dbserver.dba.login import Login
+        from kingbus_node.jobs.recovery.backup.create import create_backup
 
         login, catalog = Login.read(defaults_file), _open_archive(path, archive)
         title, warnings = f"Backing up {address}", list[str]()
@@ -298,7 +298,7 @@ def prune(keep: int, dry_run: bool, path: Path, archive: str | None) -> None:
         from kingbus_node.archive.backups import BackupStore
         from kingbus_node.archive.usable_backups import BackupState, list_backups
         from kingbus_node.archive.verification_records import outdated_records
-        from kingbus_node.backup.prune import abandoned_backups, surplus_backups
+        from kingbus_node.jobs.recovery.backup.prune import abandoned_backups, surplus_backups
 
         catalog = _open_archive(path, archive)
         store, listed = BackupStore(catalog.bucket, catalog.keys), list_backups(catalog)

@@ -12,6 +12,7 @@ from typing import Final
 
 import click
 
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.cli import output
 from kingbus_node.cli.provision import Progress, log_in
@@ -20,11 +21,10 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.restore.backup_chain import BackupChain, await_backups, choose_chain
-from kingbus_node.restore.plan import RestorePlan
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.verify_backup import BackupVerifier, VerificationResult
+from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain, await_backups, choose_chain
+from kingbus_node.jobs.recovery.restore.plan import RestorePlan
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.verify_backup import BackupVerifier, VerificationResult
 from kingbus_node.serve.tls import TlsError
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address

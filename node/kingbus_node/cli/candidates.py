@@ -21,7 +21,7 @@ from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
     from kingbus_node.dbserver.dba.observer import Observer
-    from kingbus_node.prepare.files import ClusterFiles
+    from kingbus_node.jobs.cluster_files.files import ClusterFiles
 
 
 class Deployment(Protocol):

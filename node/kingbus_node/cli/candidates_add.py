@@ -34,12 +34,12 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError, read_channels
 from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.dbserver.markers import PROVISION_LOCK
-from kingbus_node.prepare.files import ClusterFiles
-from kingbus_node.prepare.preparation import PrepareResult, prepare
-from kingbus_node.prepare.request import PrepareRequest
-from kingbus_node.provision.attach import ReplicationAccount, replicates_from
-from kingbus_node.provision.journal import Command, unfinished_command
-from kingbus_node.provision.replica import NewReplica
+from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare
+from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+from kingbus_node.jobs.cluster_files.files import ClusterFiles
+from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
+from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
 

@@ -22,10 +22,10 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.base import admin_settings
-from kingbus_node.prepare import retirement
-from kingbus_node.prepare.files import ClusterFiles
-from kingbus_node.prepare.running_cluster import RunningCluster
-from kingbus_node.provision.roles import resolve
+from kingbus_node.jobs.changes.prepare import retirement
+from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster
+from kingbus_node.jobs.cluster_files.files import ClusterFiles
+from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import Address
 
 

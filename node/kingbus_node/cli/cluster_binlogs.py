@@ -13,7 +13,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.stream import CHUNK, EventBlock
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
 from kingbus_node.cli.output import field, items
-from kingbus_node.provision.cluster_binlogs import ClusterBinlogs
+from kingbus_node.jobs.copies.cluster_binlogs import ClusterBinlogs
 
 
 class ApiBinlogs(ClusterBinlogs):

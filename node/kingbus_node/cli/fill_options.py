@@ -11,7 +11,7 @@ from typing import Any, Final
 import click
 
 from kingbus_node.cli.options import FILE, ServerAddress, archive_option
-from kingbus_node.provision.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
+from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
 from kingbus_node.util.addresses import Address
 
 

@@ -20,8 +20,14 @@ from kingbus_node.cli.client import AdminClient
 from kingbus_node.cli.output import field, items
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.prepare import kubernetes
-from kingbus_node.prepare.files import ClusterFiles, Document, create_private_directory, locked, write_private
+from kingbus_node.jobs.cluster_files import kubernetes
+from kingbus_node.jobs.cluster_files.files import (
+    ClusterFiles,
+    Document,
+    create_private_directory,
+    locked,
+    write_private,
+)
 
 _SPEC_DIGEST: Final = "kingbus.io/asked"  # the annotation by which the operator says which spec a pod runs
 _TIMEOUT: Final = 600.0  # pods of an earlier release restart one at a time

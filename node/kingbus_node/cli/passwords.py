@@ -75,7 +75,7 @@ def rotate(
         raise click.UsageError("--password-file needs exactly one NAME")
     with needs_node_extra():
         from kingbus_node.cli.passwords_run import PasswordsCommand
-        from kingbus_node.passwords.rotation import OldSecret
+        from kingbus_node.jobs.changes.passwords.rotation import OldSecret
     old = OldSecret.LATER if keep_old else OldSecret.NOW if discard_old else OldSecret.WHEN_UNUSED
     PasswordsCommand(client, directory, defaults_file, replicas, force, dry_run).rotate(names, password_file, old)
 

@@ -24,9 +24,16 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.passwords.inventory import OwnerKind, Secret, find_secrets, select_secrets, shortest_name
-from kingbus_node.passwords.rotation import KeptSecret, KnownReader, KnownReaders, OldSecret, Rotation, RotationOptions
-from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret, find_secrets, select_secrets, shortest_name
+from kingbus_node.jobs.changes.passwords.rotation import (
+    KeptSecret,
+    KnownReader,
+    KnownReaders,
+    OldSecret,
+    Rotation,
+    RotationOptions,
+)
+from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 _STATUS_ATTEMPTS: Final = 5  # a busy node can miss the 1.5 s in which another one expects its readers

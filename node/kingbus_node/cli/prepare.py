@@ -18,8 +18,8 @@ from kingbus_node.cli.output import printable
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
-    from kingbus_node.prepare.preparation import PrepareResult
-    from kingbus_node.prepare.server_plan import ServerPlan
+    from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
+    from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 
 WORK_LEFT: Final = 3
 """The exit code if a server needs a restart, or another change that is left to the DBA."""
@@ -143,9 +143,9 @@ def prepare_source(
         from kingbus_node.cli.provision import provisioning
         from kingbus_node.cli.running_cluster import ApiLookup
         from kingbus_node.dbserver.dba.login import Login
-        from kingbus_node.prepare.files import ClusterFiles, locked
-        from kingbus_node.prepare.preparation import prepare
-        from kingbus_node.prepare.request import PrepareRequest
+        from kingbus_node.jobs.changes.prepare.preparation import prepare
+        from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+        from kingbus_node.jobs.cluster_files.files import ClusterFiles, locked
     request = PrepareRequest(
         server, candidates, mode, rejoin, user, admin_user, kubernetes, gtids, members, replicas, ignored_replicas
     )
@@ -165,8 +165,8 @@ def print_lines(lines: Sequence[str], *, dry_run: bool) -> None:
 
 def work_left(result: PrepareResult, servers: Sequence[ServerPlan]) -> Iterator[str]:
     """Yield the instructions for these of the result's servers, and for the others that it has met."""
-    from kingbus_node.prepare.console import console_lines
-    from kingbus_node.prepare.server_plan import option_file_lines
+    from kingbus_node.jobs.changes.prepare.console import console_lines
+    from kingbus_node.jobs.changes.prepare.server_plan import option_file_lines
 
     for server in servers:
         if server.provider is not None:
@@ -188,8 +188,8 @@ def work_left(result: PrepareResult, servers: Sequence[ServerPlan]) -> Iterator[
 
 
 def _next_steps(result: PrepareResult, *, is_done: bool) -> Iterator[str]:
-    from kingbus_node.prepare import kubernetes
-    from kingbus_node.prepare.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
+    from kingbus_node.jobs.cluster_files import kubernetes
+    from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 
     files, source = result.files, result.servers[0].address
     names = ", ".join(str(server.address) for server in result.servers)

@@ -154,7 +154,7 @@ def verify_replica(
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
     with needs_node_extra():
         from kingbus_node.cli import replicas_verify
-        from kingbus_node.provision.verify.replica import Request
+        from kingbus_node.jobs.copies.verify.replica import Request
     request = Request(against, tables, timeout, clear_mark)
     outcome = replicas_verify.verify(client, server, request, (defaults_file, source_defaults_file), form)
     sys.exit(replicas_verify.EXIT_CODES[outcome])

@@ -14,6 +14,7 @@ from typing import Final
 import click
 
 from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import BINLOG_MAGIC, HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.position import FilePosition
@@ -28,13 +29,12 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
-from kingbus_node.prepare.files import CONFIGURATION, REPLICAS_USER, ClusterFiles
-from kingbus_node.provision.attach import ReplicationAccount
-from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.replica import NewReplica
-from kingbus_node.provision.replica_plan import Method, Origin
-from kingbus_node.provision.report import FillReport
-from kingbus_node.restore.select_archive import open_archive
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, REPLICAS_USER, ClusterFiles
+from kingbus_node.jobs.copies.attach import ReplicationAccount
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.replica import NewReplica
+from kingbus_node.jobs.copies.replica_plan import Method, Origin
+from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.serve.users import plaintext_password
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.state import LogState

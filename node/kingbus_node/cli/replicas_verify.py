@@ -16,9 +16,9 @@ from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.fingerprints import Difference, ObjectName
-from kingbus_node.provision.verify.replica import Cluster, ReplicaCheck, Request
-from kingbus_node.provision.verify.servers import Endpoint
-from kingbus_node.provision.verify.verdict import Outcome, Verdict
+from kingbus_node.jobs.copies.verify.replica import Cluster, ReplicaCheck, Request
+from kingbus_node.jobs.copies.verify.servers import Endpoint
+from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import Address
 
 EXIT_CODES: Final = {Outcome.EQUAL: 0, Outcome.DIFFERENT: 1, Outcome.INCOMPLETE: 3}

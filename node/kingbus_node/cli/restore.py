@@ -21,8 +21,8 @@ from kingbus_node.util.files import whole_file
 
 if TYPE_CHECKING:
     from kingbus_node.config.schema import ServeSettings
-    from kingbus_node.restore.served_log import Restore
-    from kingbus_node.restore.target import RestoreTarget
+    from kingbus_node.jobs.recovery.restore.served_log import Restore
+    from kingbus_node.jobs.recovery.restore.target import RestoreTarget
     from kingbus_node.serve.connections import ReplicaReport
     from kingbus_node.util.addresses import Address
     from kingbus_node.util.signals import ShutdownSignal
@@ -125,6 +125,7 @@ def restore(
     if sql is not None and os.path.lexists(sql):
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
     with needs_node_extra():
+        from kingbus_node.archive.select_archive import open_archive
         from kingbus_node.cli import restore_into
         from kingbus_node.cli.provision import Progress, log_in
         from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
@@ -132,10 +133,9 @@ def restore(
         from kingbus_node.dbserver.dba.login import Login
         from kingbus_node.dbserver.dba.privileges import Job
         from kingbus_node.dbserver.errors import ServerError
-        from kingbus_node.restore.plan import RestoreRequest
-        from kingbus_node.restore.select_archive import open_archive
-        from kingbus_node.restore.served_log import Restore
-        from kingbus_node.restore.tables.selection import parse_patterns
+        from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
+        from kingbus_node.jobs.recovery.restore.served_log import Restore
+        from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
         from kingbus_node.store.errors import StoreError
@@ -193,7 +193,7 @@ def _target(
     until: str | None, until_gtid: str | None, before_gtid: str | None, until_position: str | None
 ) -> RestoreTarget:
     from kingbus_node.binlog.position import FilePosition
-    from kingbus_node.restore.target import RestoreTarget
+    from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 
     if sum(value is not None for value in (until, until_gtid, before_gtid, until_position)) > 1:
         raise click.UsageError("give only one of --until, --until-gtid, --before-gtid and --until-position")
@@ -225,7 +225,7 @@ def _serve(
     stop_signal: ShutdownSignal,
 ) -> None:
     """Print or write the SQL script, and serve the binlogs until Ctrl-C."""
-    from kingbus_node.restore.script import start_serving
+    from kingbus_node.jobs.recovery.restore.script import start_serving
 
     statements = start_serving(recovery, serve, address, directory, one_time_user=sql is not None)
     if recovery.end is None:

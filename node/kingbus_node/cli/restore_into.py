@@ -16,14 +16,14 @@ from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
-from kingbus_node.provision.fill import SqlDump
-from kingbus_node.restore.into import RestoreInto
-from kingbus_node.restore.kept_mistakes import SHOWN, KeptMistakes
-from kingbus_node.restore.plan import RestorePlan, RestoreRequest
-from kingbus_node.restore.served_log import NotArchivedError, Restore
-from kingbus_node.restore.start import has_gtid
-from kingbus_node.restore.tables.selection import TableSelection
-from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.jobs.recovery.restore.into import RestoreInto
+from kingbus_node.jobs.recovery.restore.kept_mistakes import SHOWN, KeptMistakes
+from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestoreRequest
+from kingbus_node.jobs.recovery.restore.served_log import NotArchivedError, Restore
+from kingbus_node.jobs.recovery.restore.start import has_gtid
+from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.allocator import free_large_buffers
 from kingbus_node.util.listing import list_some

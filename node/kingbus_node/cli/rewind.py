@@ -27,16 +27,16 @@ from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.failover.rejoin import RejoinCheck
-from kingbus_node.inversion.obstacles import CannotUndoError
-from kingbus_node.passwords.rebuilt import adopt_source_passwords
-from kingbus_node.provision.attach import ReplicationAccount
-from kingbus_node.provision.cluster import ClusterView
-from kingbus_node.provision.replica import NewReplica
-from kingbus_node.provision.report import FillReport, Proof
-from kingbus_node.rewind.progress import RejoinResult
-from kingbus_node.rewind.returning_server import ReturningServer
-from kingbus_node.rewind.source_comparison import SourceComparison
-from kingbus_node.rewind.steps import RejoinRun, rebuild_advice
+from kingbus_node.jobs.changes.passwords.rebuilt import adopt_source_passwords
+from kingbus_node.jobs.copies.attach import ReplicationAccount
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.replica import NewReplica
+from kingbus_node.jobs.copies.report import FillReport, Proof
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
+from kingbus_node.jobs.recovery.rewind.progress import RejoinResult
+from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
+from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible

@@ -10,7 +10,7 @@ from kingbus_node.cli.client import DEFAULT_URL, AdminClient
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.prepare.running_cluster import ClusterReader, RunningCluster
+from kingbus_node.jobs.changes.prepare.running_cluster import ClusterReader, RunningCluster
 from kingbus_node.util.addresses import Address
 
 

@@ -87,7 +87,7 @@ class RewindProcess:
             filtered_users=topology.observe().filtered_users,
             directory=self._node.files.empty_workspace(),
         )
-        process = ChildProcess("rewind", "kingbus_node.rewind.automatic", task, self)
+        process = ChildProcess("rewind", "kingbus_node.jobs.recovery.rewind.automatic", task, self)
         process.start()
         try:
             while not self._must_end() and not self._exited.wait(_WATCH_INTERVAL):

@@ -107,3 +107,7 @@ class PositionSkippedError(NoEventError):
 
 class UnknownFileNameError(StoreError):
     """No retained source file has the given name."""
+
+
+class RestoreError(StoreError):
+    """A restore to the requested target is not possible."""

@@ -42,13 +42,13 @@ from unit.restore.histories import archived, gtids_up_to
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.bucket import PAGE, Bucket, BucketError
 from kingbus_node.archive.format import Keys, object_name
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.store_errors import OutageError
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore.select_archive import open_archive
 
 CHECKSUMS = ["SET @source_binlog_checksum = 'CRC32'"]
 

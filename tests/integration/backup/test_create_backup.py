@@ -31,7 +31,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import RELEASES, ensure
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision.dump import Dump
+from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.util.addresses import Address
 
 ROWS = re.compile(rb"\((\d+),'counted'\)")
@@ -188,7 +188,7 @@ def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
 
 @EVERY_RELEASE
 def test_prepared_xa_transaction_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kingbus_node.provision.dump._ATTEMPTS", 2)
+    monkeypatch.setattr("kingbus_node.jobs.copies.dump._ATTEMPTS", 2)
     with site.source.connect() as connection:
         for statement in (
             "XA START 0xFF00",
@@ -226,7 +226,7 @@ def test_dump_needs_no_program_and_logs_nothing(site: Site, tmp_path: Path, monk
 
 @EVERY_RELEASE
 def test_long_query_leaves_its_table_usable(site: Site, monkeypatch) -> None:
-    monkeypatch.setattr("kingbus_node.provision.dump._FLUSHABLE_WAIT", 1)
+    monkeypatch.setattr("kingbus_node.jobs.copies.dump._FLUSHABLE_WAIT", 1)
     site.source.sql("INSERT INTO shop.counted (note) VALUES ('counted')")
     with long_query(site.source, "shop.counted"):
         if site.source.flavor is Flavor.MARIADB:
@@ -237,7 +237,7 @@ def test_long_query_leaves_its_table_usable(site: Site, monkeypatch) -> None:
 
 
 def test_long_statement_fails_the_start_and_does_not_stall_writes(site: Site, monkeypatch) -> None:
-    monkeypatch.setattr("kingbus_node.provision.dump._LOCK_WAIT", 1)
+    monkeypatch.setattr("kingbus_node.jobs.copies.dump._LOCK_WAIT", 1)
     with site.source.connect() as connection:
         connection.query("LOCK TABLES shop.scratch WRITE")
         assert "a long statement" in site.refusal()

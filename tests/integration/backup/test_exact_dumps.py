@@ -20,8 +20,8 @@ from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
 from kingbus_node.dbserver.fingerprints import Snapshot, compare_with_stored
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import RELEASES
-from kingbus_node.provision.dump import Dump
-from kingbus_node.provision.dump_file import DumpFile
+from kingbus_node.jobs.copies.dump import Dump
+from kingbus_node.jobs.copies.dump_file import DumpFile
 from kingbus_node.util.addresses import Address
 
 SESSION = ("SET NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'", "USE shop")

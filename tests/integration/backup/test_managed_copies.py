@@ -30,7 +30,7 @@ from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision import dump
+from kingbus_node.jobs.copies import dump
 from kingbus_node.util.addresses import Address
 
 SITES = {

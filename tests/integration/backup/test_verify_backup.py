@@ -26,7 +26,7 @@ from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision import fill
+from kingbus_node.jobs.copies import fill
 
 MARIADB, MYSQL = "mariadb-10.11", "mysql-8.4"
 SITES = {"mariadb": (MARIADB, {}), "mysql-without-gtids": (MYSQL, NO_GTIDS), "mysql": (MYSQL, {})}

@@ -12,7 +12,7 @@ from support.servers.shell import Shell
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import connect
-from kingbus_node.prepare.files import locked
+from kingbus_node.jobs.cluster_files.files import locked
 
 pytestmark = pytest.mark.parametrize("shell", [Flavor.MARIADB], ids=str, indirect=True)
 

@@ -15,7 +15,7 @@ from support.servers.reader import Reader
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.prepare.files import USERS, ClusterFiles, replicas_account
+from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, replicas_account
 
 RUN, CHECK = "## Run it", "## Check the result"
 

@@ -40,7 +40,7 @@ from kingbus_node.demo.servers.managed import APPLICATION, START_FENCED, account
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
-from kingbus_node.provision.marking import refuse_if_marked
+from kingbus_node.jobs.copies.marking import refuse_if_marked
 from kingbus_node.util.addresses import Address
 
 PAGE = "docs/tasks/stop-a-database-server.md"

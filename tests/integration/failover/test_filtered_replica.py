@@ -16,7 +16,7 @@ from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.util import logging_setup
 
 USERS = [

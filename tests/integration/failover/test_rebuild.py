@@ -41,7 +41,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import backup_arguments
 from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 
 OBJECTS = (
     "CREATE DATABASE oops",
@@ -240,7 +240,7 @@ def test_unfinished_rebuild_keeps_its_copy_unless_another_is_named_or_it_cannot_
     def rebuild_until_it_replicates(*options):
         """Return whether the command has loaded a copy. It ends before it deletes its journal."""
         with pytest.MonkeyPatch.context() as patch, recorded_statements() as statements, pytest.raises(Killed):  # noqa: PT012
-            patch.setattr("kingbus_node.rewind.joining.catch_up", Mock(side_effect=Killed))
+            patch.setattr("kingbus_node.jobs.recovery.rewind.joining.catch_up", Mock(side_effect=Killed))
             rejoin(stage, server, *options, "--yes")
         return "DROP DATABASE `shop`" in statements
 

@@ -42,9 +42,9 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.inversion.obstacles import Obstacle
-from kingbus_node.rewind import errant, source_comparison
-from kingbus_node.rewind.returning_server import ReturningServer
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.rewind import errant, source_comparison
+from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 
 
 @pytest.fixture(scope="module", params=RELEASES)

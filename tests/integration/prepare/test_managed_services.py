@@ -27,7 +27,7 @@ from kingbus_node.cli.prepare import WORK_LEFT
 from kingbus_node.config.loader import load
 from kingbus_node.dbserver.facts.binlog_retention import read_binlog_retention
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
-from kingbus_node.prepare import check
+from kingbus_node.jobs.changes.prepare import check
 from kingbus_node.util.addresses import Address
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"

@@ -23,7 +23,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.prepare import members
+from kingbus_node.jobs.changes.prepare import members
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
 PASSWORD = "of-an-earlier-release"

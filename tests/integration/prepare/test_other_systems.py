@@ -20,7 +20,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.prepare.gtid_mode import GtidChange
+from kingbus_node.jobs.changes.prepare.gtid_mode import GtidChange
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
 pytestmark = pytest.mark.usefixtures("in_home")

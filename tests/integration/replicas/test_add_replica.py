@@ -20,7 +20,7 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision import clone
+from kingbus_node.jobs.copies import clone
 
 SEMI_SYNC = "SELECT plugin_status FROM information_schema.plugins WHERE plugin_name = 'rpl_semi_sync_source'"
 MYSQL = [pytest.param(name, marks=[pytest.mark.long] * (name != "mysql-8.4")) for name in RELEASES if "mysql" in name]

@@ -20,7 +20,7 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision import attach, clone, cluster, replica
+from kingbus_node.jobs.copies import attach, clone, cluster, replica
 
 BOTH = ["mariadb-10.11", pytest.param("mysql-8.4", marks=pytest.mark.long)]
 

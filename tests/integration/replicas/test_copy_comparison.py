@@ -19,9 +19,9 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.markers import Mark, has_unfinished_work, read_marks
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import wait_caught_up
-from kingbus_node.provision import fill, replica
-from kingbus_node.provision.marking import marked_tables, remove_marks
-from kingbus_node.provision.own_accounts import kept_accounts, read_own_accounts
+from kingbus_node.jobs.copies import fill, replica
+from kingbus_node.jobs.copies.marking import marked_tables, remove_marks
+from kingbus_node.jobs.copies.own_accounts import kept_accounts, read_own_accounts
 from kingbus_node.util.addresses import Address
 
 BOTH = ["mariadb-10.11", pytest.param("mysql-8.4", marks=pytest.mark.long)]

@@ -17,7 +17,7 @@ from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.provision.dump import Dump
+from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.util.addresses import Address
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"

@@ -18,12 +18,12 @@ from kingbus_node.dbserver.dba.sql_dump import rows
 from kingbus_node.dbserver.fingerprints import Kind
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision.dump import Dump
-from kingbus_node.provision.dump_contents import DumpContents
-from kingbus_node.provision.fill import SqlDump
-from kingbus_node.provision.load import end_earlier_load, load_dump
-from kingbus_node.provision.loading import parallel
-from kingbus_node.provision.loading.pieces import PieceKind, read_pieces
+from kingbus_node.jobs.copies.dump import Dump
+from kingbus_node.jobs.copies.dump_contents import DumpContents
+from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.jobs.copies.load import end_earlier_load, load_dump
+from kingbus_node.jobs.copies.loading import parallel
+from kingbus_node.jobs.copies.loading.pieces import PieceKind, read_pieces
 from kingbus_node.util.addresses import Address
 
 TAKEN = 1_700_000_000

@@ -29,7 +29,7 @@ from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore import into as restore_into
+from kingbus_node.jobs.recovery.restore import into as restore_into
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.util.addresses import Address
 

@@ -16,8 +16,8 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import caught_up, executed_gtids
-from kingbus_node.provision import fill
-from kingbus_node.restore import into
+from kingbus_node.jobs.copies import fill
+from kingbus_node.jobs.recovery.restore import into
 
 BEFORE_BACKUP = (
     "CREATE DATABASE shop",

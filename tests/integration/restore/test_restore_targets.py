@@ -11,15 +11,16 @@ from support.commands import kingbus, run
 from support.servers.archives import last_gtid, restoring, verify_archive, wait_archived, wait_gtids_archived
 from support.servers.chain import SOURCE
 
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreError, RestoreTarget
-from kingbus_node.restore.writers import reserved_server_ids
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.restore.writers import reserved_server_ids
+from kingbus_node.store.errors import RestoreError
 
 IMPORTED = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5"
 

@@ -11,13 +11,13 @@ from support.servers.fixtures import Pool
 from support.servers.restoring_into import reason
 
 from kingbus_node.archive.ranges import end_state
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.dbserver.dba.errors import Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.provision.history import History, check_archive_history
-from kingbus_node.restore.select_archive import open_archive
+from kingbus_node.jobs.copies.history import History, check_archive_history
 from kingbus_node.util.addresses import Address
 
 

@@ -25,8 +25,8 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.provision import time_zone
-from kingbus_node.restore.kept_mistakes import SHOWN, find_kept_mistakes
+from kingbus_node.jobs.copies import time_zone
+from kingbus_node.jobs.recovery.restore.kept_mistakes import SHOWN, find_kept_mistakes
 from kingbus_node.util.addresses import Address
 
 TIMES = "SELECT CONCAT(paid), CONCAT(created) FROM app.bill"

@@ -23,8 +23,8 @@ from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision import attach, replica
-from kingbus_node.restore import into
+from kingbus_node.jobs.copies import attach, replica
+from kingbus_node.jobs.recovery.restore import into
 
 VISIT = "INSERT INTO shop.visits VALUES (1)"
 RELEASES = ["mysql-8.4", pytest.param("mysql-5.7", marks=pytest.mark.long)]

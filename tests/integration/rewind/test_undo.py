@@ -11,9 +11,9 @@ from support.servers.undoing import MARIADB, MYSQL, contents, logging, session_o
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.inversion.obstacles import CannotUndoError, Obstacle
-from kingbus_node.rewind import transactions as limits
-from kingbus_node.rewind.undo import Undo
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.rewind import transactions as limits
+from kingbus_node.jobs.recovery.rewind.undo import Undo
 
 TABLE = "CREATE TABLE t (id INT PRIMARY KEY, n INT, s VARCHAR(20)); INSERT INTO t VALUES (1, 1, 'a'), (2, 2, 'b')"
 UPDATE = "UPDATE t SET n = n + 10"

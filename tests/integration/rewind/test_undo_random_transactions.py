@@ -17,8 +17,8 @@ from support.servers.random_changes import DATABASE
 from support.servers.undoing import MARIADB, MYSQL, contents, logging, session_on, undo
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.inversion.obstacles import CannotUndoError, Obstacle
-from kingbus_node.rewind.undo import Undo
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.rewind.undo import Undo
 
 SEEDS = range(*map(int, os.environ.get("KINGBUS_UNDO_SEEDS", "0:4").split(":")))
 

@@ -17,7 +17,7 @@ from unit.cli.runner import kingbus
 from kingbus_node.cli.binlogs import undo_run
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.undo import plan, survey
+from kingbus_node.jobs.recovery.undo import plan, survey
 
 IN_CI = ("mysql-8.4", "mariadb-10.11")
 TABLE = (

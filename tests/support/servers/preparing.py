@@ -10,7 +10,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
 from kingbus_node.config.loader import load
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.prepare import check
+from kingbus_node.jobs.changes.prepare import check
 from kingbus_node.util.addresses import Address
 
 CONFIGURATION = Path("cluster/kingbus.yaml")

@@ -8,9 +8,9 @@ from pathlib import Path
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.prepare.accounts import NodeAccount
-from kingbus_node.prepare.sessions import open_servers
-from kingbus_node.users.source_account import SourceAccount
+from kingbus_node.jobs.changes.prepare.sessions import open_servers
+from kingbus_node.jobs.changes.users.source_account import SourceAccount
+from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.util.addresses import Address
 
 

@@ -14,6 +14,7 @@ from unittest import mock
 import pytest
 import yaml
 
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
@@ -23,11 +24,10 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.restore.into import RestoreInto
-from kingbus_node.restore.plan import RestoreRequest
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.restore.into import RestoreInto
+from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.util.addresses import Address
 from support.commands import KINGBUS, run
 from support.servers.archives import wait_archived, wait_gtids_archived

@@ -14,10 +14,10 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.inversion.transactions import Transaction
-from kingbus_node.rewind.affected import AffectedTables
-from kingbus_node.rewind.transactions import read_transactions
-from kingbus_node.rewind.undo import Undo
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
+from kingbus_node.jobs.recovery.rewind.transactions import read_transactions
+from kingbus_node.jobs.recovery.rewind.undo import Undo
 from kingbus_node.util.addresses import Address
 
 MYSQL = ["mysql-8.4", *(pytest.param(release, marks=pytest.mark.long) for release in ("mysql-8.0", "mysql-9.7"))]

@@ -24,6 +24,7 @@ from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.ranges import end_state, restorable_ranges
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.usable_backups import covers, list_backups
 from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.archive.verify import Verification
@@ -33,12 +34,11 @@ from kingbus_node.cli.app import main
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName, Part, digest, only_tables
-from kingbus_node.provision.backups import as_dump
-from kingbus_node.provision.dump_contents import DumpContents
-from kingbus_node.provision.loading.outline import DumpOutline
-from kingbus_node.restore.backup_chain import choose_chain
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
+from kingbus_node.jobs.copies.backups import as_dump
+from kingbus_node.jobs.copies.dump_contents import DumpContents
+from kingbus_node.jobs.copies.loading.outline import DumpOutline
+from kingbus_node.jobs.recovery.restore.backup_chain import choose_chain
+from kingbus_node.jobs.recovery.restore.served_log import Restore
 
 FILES = ["one", "store", "one", "store", "file", "one", "store", "one", "store", "file", "one", "store", "one", "store"]
 """Six transactions, each in its own object. A binlog file starts before the first, third and fifth."""

@@ -16,7 +16,7 @@ from kingbus_node.cli.apply.difference import FileDifference, HostRecord, compar
 from kingbus_node.cli.apply.machine import Inspection, InstalledFile, Machine, MachineError, in_parallel
 from kingbus_node.cli.apply.restarts import keeps_quorum, restart_rank, voters
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.prepare.files import ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 
 SOURCE = b"source: {endpoints: [db1], user: kingbus}\n"
 

@@ -17,7 +17,7 @@ from kingbus_node.cli.app import main
 from kingbus_node.cli.client import AdminClient, NoResponseError
 from kingbus_node.dbserver.dba import drain
 from kingbus_node.dbserver.errors import Disconnected
-from kingbus_node.prepare.layout import UNIT
+from kingbus_node.jobs.cluster_files.layout import UNIT
 
 OLD_LEADER = {"server": "db1:3306", "candidates": [{"server": "db2:3306", "able": True}]}
 

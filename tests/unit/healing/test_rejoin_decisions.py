@@ -40,8 +40,8 @@ from kingbus_node.failover.protection import Protection
 from kingbus_node.failover.rejoin_decisions import RejoinAction, after_failure, decide_rejoin
 from kingbus_node.healing import rewind_process
 from kingbus_node.healing.rewind_process import RewindProcess
-from kingbus_node.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
-from kingbus_node.rewind.automatic import is_passing
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
+from kingbus_node.jobs.recovery.rewind.automatic import is_passing
 from kingbus_node.store.metadata import (
     AutomaticRejoin,
     FinishedPromotion,

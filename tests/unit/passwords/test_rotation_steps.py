@@ -10,9 +10,9 @@ import pytest
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.passwords.inventory import find_secrets, select_secrets, shortest_name
-from kingbus_node.passwords.rotation import KnownReaders, OldSecret, Rotation, RotationOptions
-from kingbus_node.prepare.files import ClusterFiles
+from kingbus_node.jobs.changes.passwords.inventory import find_secrets, select_secrets, shortest_name
+from kingbus_node.jobs.changes.passwords.rotation import KnownReaders, OldSecret, Rotation, RotationOptions
+from kingbus_node.jobs.cluster_files.files import ClusterFiles
 from kingbus_node.util.tokens import TokenFile
 
 CONFIGURATION = """

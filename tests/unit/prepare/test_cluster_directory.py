@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kingbus_node.config.loader import ConfigError, load, read_document
-from kingbus_node.prepare.conversion import consolidate, separate
-from kingbus_node.prepare.files import ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files.conversion import consolidate, separate
+from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 from kingbus_node.serve.users import load_users
 
 HOSTS = ("a", "b", "c")

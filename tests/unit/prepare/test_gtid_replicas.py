@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from kingbus_node.prepare.gtid_replicas import find_replicas
-from kingbus_node.prepare.request import PrepareRequest
-from kingbus_node.prepare.running_cluster import ClusterReader, RunningCluster
+from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
+from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+from kingbus_node.jobs.changes.prepare.running_cluster import ClusterReader, RunningCluster
 from kingbus_node.util.addresses import Address
 
 SOURCE, DB2 = Address("db1", 3306), Address("db2", 3306)

@@ -6,8 +6,8 @@ import pytest
 
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.connection import read_user
-from kingbus_node.prepare import kubernetes
-from kingbus_node.prepare.files import ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files import kubernetes
+from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 
 SECRETS = {
     "moco": {"REPL_PASSWORD": b"reading", "ADMIN": b"boss", "ADMIN_PASSWORD": b"managing", "ROOT": b"root's"},

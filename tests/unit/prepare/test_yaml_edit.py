@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.prepare.yaml_edit import edited_yaml
+from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml
 from kingbus_node.util.yaml_text import parse_yaml
 
 TEXT = """\

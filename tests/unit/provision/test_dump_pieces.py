@@ -9,11 +9,11 @@ import pytest
 
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.fingerprints import Kind
-from kingbus_node.provision.dump_contents import DumpContents
-from kingbus_node.provision.fill import SqlDump
-from kingbus_node.provision.loading.outline import DumpOutline
-from kingbus_node.provision.loading.pieces import PieceKind, read_pieces
-from kingbus_node.provision.loading.table_plan import TablePlan
+from kingbus_node.jobs.copies.dump_contents import DumpContents
+from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.jobs.copies.loading.outline import DumpOutline
+from kingbus_node.jobs.copies.loading.pieces import PieceKind, read_pieces
+from kingbus_node.jobs.copies.loading.table_plan import TablePlan
 
 K = PieceKind
 TRIGGER = b"DELIMITER ;;\n/*!50003 CREATE*/ /*!50003 TRIGGER x AFTER INSERT ON T FOR EACH ROW DO 1 */;;\nDELIMITER ;\n"

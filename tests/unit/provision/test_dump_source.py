@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.provision.dump_source import unversioned_changes
+from kingbus_node.jobs.copies.dump_source import unversioned_changes
 
 EARLIER, LATER = "2026-01-01 10:00:00", "2026-01-01 10:00:05"
 

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from kingbus_node.provision import histograms
+from kingbus_node.jobs.copies import histograms
 
 DUMP = (
     b"-- a dump\nUSE `shop`;\n/*!80002 ANALYZE TABLE `a``b` UPDATE HISTOGRAM ON `price` WITH 100 BUCKETS */;\n"

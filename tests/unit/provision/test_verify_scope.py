@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.provision.verify.scope import replicated_by
+from kingbus_node.jobs.copies.verify.scope import replicated_by
 
 TABLES = ("shop.orders", "shop.card_numbers", "shop.cards", "hr.staff")
 

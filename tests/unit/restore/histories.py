@@ -18,6 +18,7 @@ from unit.store.samples import CANCEL, NOOP, write
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.uploader import CommitTimes, Uploader
 from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import EventType, Flavor
@@ -27,9 +28,8 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config.schema import ArchiveSettings
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.source.imports import Checkpoint, unlogged_changes
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log

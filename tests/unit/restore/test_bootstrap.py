@@ -14,11 +14,14 @@ import pytest
 from unit.archive.buckets import catalog_in, upload_all, uploader_of
 from unit.store.samples import NOOP, executed, new_log, write
 
+from kingbus_node.admin import archive_bootstrap as bootstrap
+from kingbus_node.admin.archive_bootstrap import Bootstrap
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.existing import ExistingArchives
 from kingbus_node.archive.format import Keys
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.config.live import LiveConfig
@@ -26,11 +29,8 @@ from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import ArchiveSettings, Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
-from kingbus_node.restore import bootstrap
-from kingbus_node.restore.bootstrap import Bootstrap
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.target import RestoreError
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
+from kingbus_node.store.errors import RestoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import StagedLog, segment_offers, stage
 from kingbus_node.util.addresses import Address

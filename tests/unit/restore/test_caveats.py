@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.restore.caveats import numbered_table
-from kingbus_node.restore.schema_changes import SchemaChange
+from kingbus_node.jobs.recovery.restore.caveats import numbered_table
+from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange
 
 
 @pytest.mark.parametrize(

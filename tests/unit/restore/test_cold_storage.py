@@ -8,14 +8,14 @@ import pytest
 from unit.restore.histories import MINUTE, archived, gtids_up_to, restored_gtids
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore.script import restore_script
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreError, RestoreTarget
-from kingbus_node.store.errors import StoreError
+from kingbus_node.jobs.recovery.restore.script import restore_script
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+from kingbus_node.store.errors import RestoreError, StoreError
 
 OBJECTS = 9
 PLAN = ["one", "store", *["file", "one", "store"] * (OBJECTS - 1)]

@@ -6,9 +6,9 @@ from itertools import product
 
 import pytest
 
-from kingbus_node.provision.fill import Phase
-from kingbus_node.restore.contents import NO_BACKUP, ServerContents, classify_contents
-from kingbus_node.restore.record import RestoreJournal
+from kingbus_node.jobs.copies.fill import Phase
+from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP, ServerContents, classify_contents
+from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 
 LOADING = RestoreJournal(Phase.LOADING, backup="dump.sql")
 LOADED = RestoreJournal(Phase.LOADED, backup="dump.sql")

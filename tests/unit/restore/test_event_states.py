@@ -8,12 +8,12 @@ from contextlib import closing
 import pytest
 from unit.restore.histories import archived
 
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore.event_states import event_states
-from kingbus_node.restore.schema_changes import SchemaChange, schema_changes
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.restore.event_states import event_states
+from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange, schema_changes
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 
 DAILY = "ON SCHEDULE EVERY 1 DAY"
 BEFORE = {("d", "on"): True, ("d", "off"): False}

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from unit.restore.histories import SOURCE_UUID, archived
 
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore.script import restore_script
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.restore.script import restore_script
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.store.source_variables import SourceVariables
 
 SCRIPTS = Path(__file__).parent / "scripts"

@@ -8,12 +8,12 @@ import pytest
 from unit.restore.histories import BEGIN, IMPORTED, MINUTE, SOURCE_UUID, archived
 
 from kingbus_node.archive.ranges import restorable_ranges
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 
 LAST_POLL = BEGIN + MINUTE + 20_000_000  # after the second transaction
 

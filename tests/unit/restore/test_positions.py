@@ -8,13 +8,14 @@ import pytest
 from unit.restore.histories import MINUTE, archived
 
 from kingbus_node.archive.positions import file_position
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.provision.source_binlog import served_position
-from kingbus_node.restore.script import restore_script
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import NotArchivedError, Restore
-from kingbus_node.restore.target import RestoreError, RestoreTarget
+from kingbus_node.jobs.copies.source_binlog import served_position
+from kingbus_node.jobs.recovery.restore.script import restore_script
+from kingbus_node.jobs.recovery.restore.served_log import NotArchivedError, Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+from kingbus_node.store.errors import RestoreError
 from kingbus_node.store.state import CurrentFile, LogState
 
 PLAN = ["gtids off", "one", "store", "three", "cancelled", "long", "store", "file", "three", "store", "quiet", "one"]

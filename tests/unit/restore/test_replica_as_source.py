@@ -7,11 +7,12 @@ from contextlib import closing
 import pytest
 from unit.restore.histories import BEGIN, MINUTE, archived, gtids_up_to, restored_gtids
 
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreError, RestoreTarget, TargetResolver
-from kingbus_node.restore.writers import reserved_server_ids
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget, TargetResolver
+from kingbus_node.jobs.recovery.restore.writers import reserved_server_ids
+from kingbus_node.store.errors import RestoreError
 
 APART = pytest.mark.parametrize("apart", [[], ["store"]], ids=["one object", "many objects"])
 

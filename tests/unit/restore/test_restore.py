@@ -11,11 +11,12 @@ from unit.restore.histories import BEGIN, MINUTE, SOURCE_UUID, archived, gtids_u
 from unit.store.samples import examples
 
 from kingbus_node.archive.format import ObjectMetadata
+from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verify import Verification, format_time
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore.select_archive import open_archive
-from kingbus_node.restore.served_log import Restore
-from kingbus_node.restore.target import RestoreError, RestoreTarget, TargetResolver
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget, TargetResolver
+from kingbus_node.store.errors import RestoreError
 
 
 @pytest.mark.fuzz

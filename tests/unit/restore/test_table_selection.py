@@ -10,8 +10,8 @@ from kingbus_node.binlog.filtering.tables import AllowedTables
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.cli import main
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.restore.tables.dependencies import Dependencies
-from kingbus_node.restore.tables.selection import TableSelection, parse_patterns, select_tables
+from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
+from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns, select_tables
 
 TABLES = [f"CREATE TABLE {name} (id INT PRIMARY KEY)" for name in "tabc"]
 DELETE_A, UPDATE_A, DELETE_B = ("a", ChangeKind.DELETE), ("a", ChangeKind.UPDATE), ("b", ChangeKind.DELETE)

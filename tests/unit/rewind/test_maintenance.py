@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement
-from kingbus_node.inversion.maintenance import changes_no_data
+from kingbus_node.jobs.recovery.inversion.maintenance import changes_no_data
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.inversion.obstacles import Obstacle
-from kingbus_node.provision.journal import Command
-from kingbus_node.rewind.affected import AffectedTables, Doubt
-from kingbus_node.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
+from kingbus_node.jobs.copies.journal import Command
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.rewind.affected import AffectedTables, Doubt
+from kingbus_node.jobs.recovery.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
 from kingbus_node.util.typed_json import encode
 
 ORDERS, ITEMS = TableName("shop", "orders"), TableName("shop", "items")

@@ -8,8 +8,8 @@ from support.binlogs.make import Maker
 
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.inversion.obstacles import Obstacle
-from kingbus_node.rewind.transactions import read_transactions
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.rewind.transactions import read_transactions
 
 MYSQL, MARIADB = captured.MYSQL[0], captured.MARIADB[0]
 MAKE = Maker()

@@ -17,10 +17,10 @@ from support.binlogs.make import Maker
 from kingbus_node.binlog import stream
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.table_names import ChangeKind, TablePattern
-from kingbus_node.search import scanner
-from kingbus_node.search.model import Criteria, Gap, IncompleteError, Match, Note, Run
-from kingbus_node.search.search import Search
-from kingbus_node.search.spool import Spool
+from kingbus_node.jobs.recovery.search import scanner
+from kingbus_node.jobs.recovery.search.model import Criteria, Gap, IncompleteError, Match, Note, Run
+from kingbus_node.jobs.recovery.search.search import Search
+from kingbus_node.jobs.recovery.search.spool import Spool
 
 FILE, PLAIN = Maker(), Maker(checksum=False)
 CAPTURED = ["mysql-9.7.4-000001", "mysql-9.7.4-000003", "mariadb-10.11.19-000001", "mariadb-10.11.19-000003"]

@@ -13,10 +13,10 @@ from unit.search.test_scanner import FILE, MIB, PLAIN, delete, found, large_even
 from kingbus_node.binlog import stream
 from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import EventFlag, EventType
-from kingbus_node.search import scanner
-from kingbus_node.search.model import Criteria, Gap, Note, Run
-from kingbus_node.search.search import Search
-from kingbus_node.search.spool import Spool
+from kingbus_node.jobs.recovery.search import scanner
+from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Note, Run
+from kingbus_node.jobs.recovery.search.search import Search
+from kingbus_node.jobs.recovery.search.spool import Spool
 
 
 @pytest.fixture(params=[0, 48], ids=["numpy", "loop"], autouse=True)

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.undo.alterations import altered_tables
+from kingbus_node.jobs.recovery.undo.alterations import altered_tables
 
 ORDERS = TableName("shop", "orders")
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.inversion.transactions import Transaction
-from kingbus_node.undo.mistake import Origin, Part
-from kingbus_node.undo.since import savepoint_name
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+from kingbus_node.jobs.recovery.undo.mistake import Origin, Part
+from kingbus_node.jobs.recovery.undo.since import savepoint_name
 
 
 def test_savepoint_keeps_its_name():

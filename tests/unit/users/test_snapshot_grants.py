@@ -8,8 +8,8 @@ from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import ANY_TABLE, TableName
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.grants import Grants
-from kingbus_node.users import grants
-from kingbus_node.users.indirect_reads import Definitions, find_indirect_readers
+from kingbus_node.jobs.changes.users import grants
+from kingbus_node.jobs.changes.users.indirect_reads import Definitions, find_indirect_readers
 
 MYSQL, MARIADB = Dialect.of("8.4.2"), Dialect.of("10.11.6-MariaDB")
 TABLES = ["shop.orders", "shop.cards", "shop._cards_gho", "shop_eu.orders", "hr.pay"]

@@ -18,9 +18,9 @@ from kingbus_node.cli.apply.difference import (
 from kingbus_node.cli.apply.machine import Inspection, InstalledFile, Machine
 from kingbus_node.cluster.transport.certificates import KEY
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.prepare import layout
-from kingbus_node.prepare.files import CONFIGURATION, ClusterFiles
-from kingbus_node.prepare.yaml_edit import to_yaml
+from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
+from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 
 _HEADER: Final = b"# Installed by `kingbus config apply`. Make changes in the cluster's directory, not here.\n"
 _IDENTITY: Final = {"token", f"{layout.PEER}/{KEY}"}

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Self
 
 from kingbus_node.cli.apply.machine import InstalledFile
-from kingbus_node.prepare import layout
-from kingbus_node.prepare.files import CONFIGURATION, write_private
+from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, write_private
 from kingbus_node.source.settings import KEYS
 from kingbus_node.util.text_files import decode_text
 from kingbus_node.util.yaml_text import YamlError, parse_yaml

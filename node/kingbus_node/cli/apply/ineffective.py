@@ -15,8 +15,8 @@ from kingbus_node.cli.client import COMMAND_TIMEOUT
 from kingbus_node.cli.output import field, items
 from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.prepare import layout
-from kingbus_node.prepare.files import CONFIGURATION, ClusterFiles
+from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
 from kingbus_node.source.settings import seed
 
 _NEED_A_SWITCH: Final = frozenset(("endpoints", "start"))

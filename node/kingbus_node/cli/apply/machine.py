@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.prepare.files import CONFIGURATION, USERS, write_private
-from kingbus_node.prepare.layout import INSTALLED, UNIT
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, write_private
+from kingbus_node.jobs.cluster_files.layout import INSTALLED, UNIT
 
 REPLACED: Final = Path(f"{INSTALLED}.replaced")
 UNDO: Final = (

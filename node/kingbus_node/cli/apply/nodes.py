@@ -16,8 +16,8 @@ from kingbus_node.cli.apply.machine import in_parallel
 from kingbus_node.cli.client import AdminClient
 from kingbus_node.cli.output import field, items
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.prepare.configuration import pins_keys
-from kingbus_node.prepare.files import CONFIGURATION, ClusterFiles
+from kingbus_node.jobs.changes.prepare.configuration import pins_keys
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
 from kingbus_node.util.addresses import Address
 
 

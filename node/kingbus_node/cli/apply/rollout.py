@@ -35,9 +35,9 @@ from kingbus_node.config.live import needs_restart
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.prepare import kubernetes, layout
-from kingbus_node.prepare.conversion import consolidate
-from kingbus_node.prepare.files import CONFIGURATION, MANIFESTS, TRIAL_DATA, ClusterFiles, locked
+from kingbus_node.jobs.cluster_files import kubernetes, layout
+from kingbus_node.jobs.cluster_files.conversion import consolidate
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, TRIAL_DATA, ClusterFiles, locked
 from kingbus_node.util.rotating import is_companion
 
 _RELOAD_TIMEOUT: Final = 30.0  # the admin API takes a new certificate within five seconds

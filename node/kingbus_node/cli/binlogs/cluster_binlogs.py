@@ -14,7 +14,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.stream import CHUNK
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
 from kingbus_node.cli.output import field, items, text
-from kingbus_node.search.model import Gap, IncompleteError, Run
+from kingbus_node.jobs.recovery.search.model import Gap, IncompleteError, Run
 
 _MAX_FAILURES: Final = 3  # of consecutive files; more suggest that the node or its object store is down
 

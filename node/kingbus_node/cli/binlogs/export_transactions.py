@@ -22,7 +22,7 @@ from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.cli.cluster_binlogs import ApiBinlogs
 from kingbus_node.cli.output import field, items
-from kingbus_node.inversion.transactions import BETWEEN_TRANSACTIONS, single_events
+from kingbus_node.jobs.recovery.inversion.transactions import BETWEEN_TRANSACTIONS, single_events
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.gtid_text import normalize_gtids
 

@@ -7,8 +7,8 @@ from typing import Final, TextIO
 
 from kingbus_node.binlog.commit_time import SECOND, CommitTime
 from kingbus_node.cli.output import as_json, printable
-from kingbus_node.search.model import Change, Match
-from kingbus_node.search.spool import Spool
+from kingbus_node.jobs.recovery.search.model import Change, Match
+from kingbus_node.jobs.recovery.search.spool import Spool
 
 _HEADING: Final = ("TIME", "GTID", "FILE", "POSITION", "TABLE", "KIND", "ROWS", "DETAILS")
 _SPARE: Final = (0, 1, 0, 3, 4, 2, 2, 0)  # room for later lines, whose cells may be wider than those of the first

@@ -20,9 +20,9 @@ from kingbus_node.cli.times import parse_range
 
 if TYPE_CHECKING:
     from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
-    from kingbus_node.search.archive import ArchivedBinlogs
-    from kingbus_node.search.model import Criteria
-    from kingbus_node.search.search import Search
+    from kingbus_node.jobs.recovery.search.archive import ArchivedBinlogs
+    from kingbus_node.jobs.recovery.search.model import Criteria
+    from kingbus_node.jobs.recovery.search.search import Search
 
 _SECOND: Final = 1_000_000
 
@@ -88,9 +88,9 @@ def search(
     since, end = (None if at is None else round(at * _SECOND) for at in parse_range(when, until))
     with needs_node_extra():
         from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
-        from kingbus_node.search.model import Criteria, Gap, Match
-        from kingbus_node.search.search import Search
-        from kingbus_node.search.spool import Spool
+        from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Match
+        from kingbus_node.jobs.recovery.search.search import Search
+        from kingbus_node.jobs.recovery.search.spool import Spool
     criteria = Criteria(patterns, frozenset(map(ChangeKind, kinds or ChangeKind)), since, end, min_rows)
     matches = gaps = 0
     undoable = ""
@@ -141,9 +141,9 @@ def _binlogs(client: AdminClient, path: Path | None, name: str | None) -> Iterat
             yield ClusterBinlogs(client)
             return
         with needs_node_extra():
+            from kingbus_node.archive.select_archive import open_archive
             from kingbus_node.config.loader import ConfigError, load_archive_config
-            from kingbus_node.restore.select_archive import open_archive
-            from kingbus_node.search.archive import ArchivedBinlogs
+            from kingbus_node.jobs.recovery.search.archive import ArchivedBinlogs
             from kingbus_node.store.errors import StoreError
         errors = (ConfigError, StoreError, OSError)
         yield ArchivedBinlogs(open_archive(load_archive_config(path).archive, name))

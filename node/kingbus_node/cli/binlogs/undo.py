@@ -70,6 +70,6 @@ def undo(
     patterns = [table_pattern(table) for table in tables]
     with needs_node_extra():
         from kingbus_node.cli.binlogs import undo_run
-        from kingbus_node.undo.run import UndoOptions
+        from kingbus_node.jobs.recovery.undo.run import UndoOptions
     options = UndoOptions(patterns, save_dir, batch_rows, skip_conflicts, accept_cascades)
     undo_run.run(client, transactions, options, source, defaults_file, form, dry_run=dry_run, yes=yes)

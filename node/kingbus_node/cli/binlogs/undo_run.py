@@ -27,8 +27,8 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import Disconnected
-from kingbus_node.inversion.obstacles import CannotUndoError
-from kingbus_node.undo.run import ConflictsError, UndoOptions, UndoResult, UndoRun
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
+from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoOptions, UndoResult, UndoRun
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.gtid_text import normalize_gtids
 from kingbus_node.util.signals import interruptible

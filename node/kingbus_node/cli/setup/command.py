@@ -77,8 +77,8 @@ def setup(
         from kingbus_node.config.loader import ConfigError
         from kingbus_node.dbserver.dba.errors import OperationError
         from kingbus_node.dbserver.errors import ServerError
-        from kingbus_node.prepare.conversion import consolidate, separate
-        from kingbus_node.prepare.files import (
+        from kingbus_node.jobs.cluster_files.conversion import consolidate, separate
+        from kingbus_node.jobs.cluster_files.files import (
             CONFIGURATION,
             REPLICAS_PASSWORD,
             REPLICAS_USER,

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from kingbus_node.prepare.files import HAPROXY, ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files.files import HAPROXY, ClusterFiles, write_private
 from kingbus_node.util.addresses import Address
 
 _TEMPLATE: Final = """\

@@ -22,9 +22,9 @@ from kingbus_node.cluster.transport import certificates
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.errors import Refused
-from kingbus_node.prepare import check
-from kingbus_node.prepare.conversion import own_certificates
-from kingbus_node.prepare.files import (
+from kingbus_node.jobs.changes.prepare import check
+from kingbus_node.jobs.cluster_files.conversion import own_certificates
+from kingbus_node.jobs.cluster_files.files import (
     CONFIGURATION,
     PUBLIC_KEYS,
     SOURCE_PASSWORD,
@@ -36,8 +36,8 @@ from kingbus_node.prepare.files import (
     replicas_account,
     write_private,
 )
-from kingbus_node.prepare.layout import CERTIFICATES, PEER, UNIT
-from kingbus_node.prepare.yaml_edit import to_yaml
+from kingbus_node.jobs.cluster_files.layout import CERTIFICATES, PEER, UNIT
+from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address

@@ -23,15 +23,15 @@ from kingbus_node.cli.provision import provisioning
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.prepare.accounts import generate_password
-from kingbus_node.prepare.files import write_private
-from kingbus_node.prepare.server_plan import ServerPlan
-from kingbus_node.prepare.sessions import naming, open_servers
+from kingbus_node.jobs.changes.prepare.accounts import generate_password
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.changes.prepare.sessions import naming, open_servers
+from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
+from kingbus_node.jobs.changes.users.logins import check_logins
+from kingbus_node.jobs.changes.users.query_as import QueryAs
+from kingbus_node.jobs.cluster_files.files import write_private
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.users import replication_user
-from kingbus_node.users.entries import ClusterUsers, UserOptions
-from kingbus_node.users.logins import check_logins
-from kingbus_node.users.query_as import QueryAs
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 _FILTER_STEPS: Final = (

@@ -85,8 +85,8 @@ def add_user(
     """
     with needs_node_extra():
         from kingbus_node.cli.users import changes
+        from kingbus_node.jobs.changes.users.entries import READER_PRIVILEGES, UserOptions
         from kingbus_node.serve.sql.privileges import Privilege, privileges_of
-        from kingbus_node.users.entries import READER_PRIVILEGES, UserOptions
     if query_as_password_file and not query_as:
         raise click.UsageError("--query-as-password-file needs --query-as, the account's name")
     try:
@@ -143,8 +143,8 @@ def list_users(directory: Path, form: Format) -> None:
     """List the users in the cluster's directory, with their filters and their accounts on the source."""
     with needs_node_extra():
         from kingbus_node.cli.provision import provisioning
-        from kingbus_node.prepare.files import ClusterFiles
-        from kingbus_node.users.entries import ClusterUsers
+        from kingbus_node.jobs.changes.users.entries import ClusterUsers
+        from kingbus_node.jobs.cluster_files.files import ClusterFiles
     with provisioning(directory, dry_run=False):
         listed = [_describe(user) for user in ClusterUsers(ClusterFiles(directory)).users.values()]
     show(listed, form, _report)
@@ -153,7 +153,7 @@ def list_users(directory: Path, form: Format) -> None:
 def _describe(user: User) -> dict[str, object]:
     from dataclasses import asdict
 
-    from kingbus_node.users.entries import privilege_names
+    from kingbus_node.jobs.changes.users.entries import privilege_names
 
     tables = user.tables and {
         key: list(value) if isinstance(value, tuple) else value for key, value in asdict(user.tables).items()

@@ -1,0 +1,92 @@
+"""Chooses among the archives at one URL. Each cluster that continues another cluster's log adds an archive."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
+from kingbus_node.archive.patient_bucket import PatientBucket
+from kingbus_node.archive.positions import has_position
+from kingbus_node.archive.verify import format_time, replay
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.store.errors import RestoreError
+from kingbus_node.store.metadata import Part
+from kingbus_node.store.state import LogState
+
+
+class _Archive(NamedTuple):
+    """An archive, and the log's state at its end."""
+
+    parts: list[Part]
+    newest: ObjectMetadata
+    end: LogState
+
+    def supersedes(self, other: _Archive) -> bool:
+        """Return whether this archive continues `other` and has all its transactions, even those added later."""
+        if other.parts[-1] not in self.parts[:-1]:
+            return False
+        if other.newest.last < self.parts[self.parts.index(other.parts[-1]) + 1].first:
+            return True
+        ours, theirs = self.end.executed, other.end.position
+        if isinstance(theirs, FilePosition):
+            return self.end.metadata.reset_file == other.end.metadata.reset_file and has_position(self.end, theirs)
+        return ours is not None and theirs is not None and ours.flavor is theirs.flavor and ours.covers(theirs)
+
+
+def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: bool = False) -> ArchiveCatalog:
+    """Open the archive called `name`, or else the only one at ``archive.url`` that no later archive supersedes. With
+    `latest`, a named archive must not be superseded either. Raises RestoreError or BucketError.
+    """
+    if settings.url is None:
+        raise RestoreError("archive.url is not set in this configuration")
+    bucket, keys = PatientBucket(settings), Keys.read(settings.encryption.key_file)
+    found: dict[str, _Archive] = {}
+    cold: dict[str, ColdObjectError] = {}
+    for part_name in bucket.directories() if name is None or latest else [name]:
+        try:
+            if (item := _inspect(ArchiveCatalog(bucket, keys, [Part(part_name, 1)]))) is not None:
+                found[part_name] = item
+        except ColdObjectError as error:
+            cold[part_name] = error
+        except ObjectError as error:
+            if name in (None, part_name):
+                advice = ". Use --archive to choose another archive" if found else ""
+                raise RestoreError(error.with_advice + advice) from error
+    continued = {part.name for item in found.values() for part in item.parts[:-1]}
+    for part_name, cold_error in cold.items():
+        if part_name == name or (name is None and part_name not in continued):
+            raise RestoreError(
+                f"{cold_error}" + "".join(f", or choose --archive {item}" for item in found)
+            ) from cold_error
+    names = [part_name for part_name, old in found.items() if not any(new.supersedes(old) for new in found.values())]
+    if name is None and len(names) == 1:
+        name = names[0]
+    if name is None or name not in names:
+        ends = (
+            f"{item} up to {format_time(max((at for _, at in found[item].newest.times), default=0))}" for item in names
+        )
+        wanted = "one archive" if name is None else f"an archive {name}"
+        if name is not None and latest:
+            wanted += " that is not superseded"
+        choice = ": choose with --archive" if names else ": check the prefix in archive.url"
+        raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
+    return ArchiveCatalog(bucket, keys, found[name].parts)
+
+
+def _inspect(catalog: ArchiveCatalog) -> _Archive | None:
+    name, newest = catalog.parts[0].name, catalog.newest()
+    if newest is None:
+        return None
+    end = None
+    with suppress(ObjectError):  # reported later, when the object is read
+        if (last := catalog.entries(newest.first)) is not None:
+            end, _ = replay(*last)
+    end = end or LogState.from_json(newest.snapshot)
+    parts = [*end.metadata.archive.parts] if end.metadata.archive else []
+    if not parts or parts[-1].name != name:
+        parts = [Part(name, catalog.first_from(1) or 1)]
+    return _Archive(parts, newest, end)

@@ -1,0 +1,1 @@
+"""Routine changes to a running cluster: its servers, candidates, users and passwords."""

@@ -1,0 +1,240 @@
+"""Changes the password of an account on the source and the other servers that the nodes log in to.
+
+The change goes through the source's binlog. So it reaches every replica, also one that is away or is later filled from
+an older backup, and a failover cannot lose it. Only a server that the binlog does not reach is changed directly.
+
+Each step compares the stored hashes with the passwords, so it can be repeated, and needs no login that would fail.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from kingbus_node.dbserver.dba.credentials import add_password, can_accept_both, check_may_alter, discard_password
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, QueryError, Refused, ServerError
+from kingbus_node.dbserver.executor import Executor
+from kingbus_node.dbserver.facts.channels import LOGIN_ERRORS
+from kingbus_node.dbserver.facts.credentials import Credentials, read_credentials
+from kingbus_node.jobs.changes.prepare.account_log import LOGGED, UNLOGGED, AccountLog
+from kingbus_node.jobs.changes.prepare.accounts import insists_on_text
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.changes.prepare.sessions import naming
+
+REPLICATION_TIMEOUT: Final = 60.0
+"""Seconds that a change may take to reach a server that replicates."""
+
+_LOCK: Final = "kingbus_passwords"
+_POLICY_ERRORS: Final = (1819, 3638)  # ER_NOT_VALID_PASSWORD, ER_CREDENTIALS_CONTRADICT_TO_HISTORY_POLICY
+_TRIAL_ACCOUNT: Final = "kingbus_password_check@localhost"
+_SET_STRICT: Final = "SET GLOBAL strict_password_validation = {}"
+
+_Statements = Callable[[Executor, Credentials, bytes, bytes], list[str]]
+
+
+class PasswordRejectedError(OperationError):
+    """The source's policy forbids the new password, which no server has got."""
+
+
+def allowing_hashes(server: ServerPlan, statements: Sequence[str]) -> Sequence[str]:
+    """Return the statements as a batch in which a server that `insists_on_text` takes hashes."""
+    if not insists_on_text(server):
+        return statements
+    return [_SET_STRICT.format("OFF"), *statements, _SET_STRICT.format("ON")]
+
+
+@dataclass(frozen=True, slots=True)
+class AccountChange:
+    """The change of one user's password. `servers` begins with the source. Methods raise OperationError."""
+
+    servers: Sequence[ServerPlan]
+    user: str
+    old: bytes = field(repr=False)
+    new: bytes = field(repr=False)
+    has_failover: bool
+
+    def check(self) -> None:
+        """Refuse unless the source has the account, and the DBA's account can change it wherever that is needed."""
+        source = self.servers[0]
+        with naming(source.address):
+            if not source.dialect.alters_passwords:
+                raise OperationError(f"{source.address} is too old: change the password of {self.user} by hand")
+            if not self._accounts(source):
+                raise OperationError(
+                    f"{source.address} has no account {self.user} with the password that the cluster's files hold. If "
+                    "it was changed by hand, write it into its file, and run `kingbus config apply`",
+                    Reason.ACCOUNT,
+                )
+            is_logged = self._is_logged()
+            if insists_on_text(source):
+                AccountLog(source).check_may_take_text()
+        for server in self.servers:
+            with naming(server.address):
+                is_direct = not is_logged or (server is not source and not self._replicates(server))
+                if is_direct or server is source:
+                    check_may_alter(server.session, self._accounts(server))
+                if is_direct and not AccountLog(server).may_skip_binlog:
+                    raise OperationError(
+                        f"the password of {self.user} cannot reach {server.address} through a binlog, and "
+                        f"{server.session.login.user} may not change it there with sql_log_bin = 0",
+                        Reason.PRIVILEGES,
+                    )
+        if not is_logged:
+            source.session.observer.note(
+                f"Warning: the change of {self.user} stays out of the binlog, because {self._why_unlogged()}. Servers "
+                "that the nodes do not know, and earlier backups, keep the old password."
+            )
+
+    def with_one_password(self) -> list[ServerPlan]:
+        """Return the servers on which the new password replaces the old one at once."""
+        found = []
+        for server in self.servers:
+            with naming(server.address):
+                if not all(can_accept_both(server.dialect, account, self.old) for account in self._accounts(server)):
+                    found.append(server)
+        return found
+
+    def accept_both(self) -> None:
+        """Make each server accept the new password too. Also raises PasswordRejectedError."""
+        self._change(f"Add a new password for {self.user}", add_password, self._lacks_new)
+
+    def discard_old(self) -> None:
+        self._change(f"Discard the old password of {self.user}", discard_password, self._has_old)
+
+    def _lacks_new(self, account: Credentials) -> bool:
+        return account.method_for(self.new) is None
+
+    def _has_old(self, account: Credentials) -> bool:
+        return account.method_for(self.old) is not None
+
+    def _change(self, step: str, statements: _Statements, is_due: Callable[[Credentials], bool]) -> None:
+        source = self.servers[0]
+        with naming(source.address):
+            is_logged = self._is_logged()
+        for server in self.servers:
+            with naming(server.address):
+                self._change_server(server, step, statements, is_due, is_logged=is_logged)
+
+    def _change_server(
+        self,
+        server: ServerPlan,
+        step: str,
+        statements: _Statements,
+        is_due: Callable[[Credentials], bool],
+        *,
+        is_logged: bool,
+    ) -> None:
+        session, source = server.session, self.servers[0]
+
+        def due() -> list[Credentials]:
+            return list(filter(is_due, self._accounts(server)))
+
+        if is_logged and server is not source and self._replicates(server):
+            shared = {account.host for account in self._accounts(source)}
+            if not session.wait_for_changes(lambda: all(one.host not in shared for one in due()), REPLICATION_TIMEOUT):
+                raise OperationError(
+                    f"{server.address} has not applied the change of {self.user} within {REPLICATION_TIMEOUT:.0f} s. "
+                    "Logins work as before. Run the same command again when it has caught up",
+                    Reason.REPLICATION,
+                )
+            accounts = [account for account in due() if account.host not in shared]
+        else:
+            accounts = due()
+        if batch := [line for account in accounts for line in statements(session, account, self.old, self.new)]:
+            is_direct = not is_logged or server is not source
+            session.observer.step(f"{step} on {server.address}{', outside its binlog' if is_direct else ''}")
+            self._run(server, batch, is_direct=is_direct, is_new=statements is add_password)
+            if session.after_changes(due):  # MariaDB turns each error of ALTER USER IF EXISTS into a warning
+                raise OperationError(f"{server.address} has not changed the account {self.user}: see its error log")
+        session.after_changes(lambda: self._log_in(server))
+
+    def _run(self, server: ServerPlan, statements: Sequence[str], *, is_direct: bool, is_new: bool) -> None:
+        session, is_strict = server.session, insists_on_text(server)
+        statements = allowing_hashes(server, statements)
+        if is_strict and is_new:
+            # The server would log the text, and cannot check a hash. So it checks the text on an account of its own.
+            trial = f"{_TRIAL_ACCOUNT} IDENTIFIED BY {quote(session.secret(self.new.decode()))} ACCOUNT LOCK"
+            checks = (f"CREATE OR REPLACE USER {trial}", f"DROP USER {_TRIAL_ACCOUNT}")
+            statements = [*checks, *statements] if is_direct else [UNLOGGED, *checks, LOGGED, *statements]
+        try:
+            if is_direct:
+                session.perform(lambda: session.lock(name=_LOCK), lambda: None)  # not during a rewind or a load
+                run_while_read_only(session, UNLOGGED, *statements, LOGGED)
+            else:
+                session.run(*statements)  # a server that was demoted meanwhile must refuse this
+        except (QueryError, Refused) as error:
+            if is_strict:
+                session.run(_SET_STRICT.format("ON"))
+            is_unused = server is self.servers[0] and all(map(self._lacks_new, self._accounts(server)))
+            if error.code in _POLICY_ERRORS and is_unused:
+                text = f"{server.address} refuses the new password of {self.user}, so it keeps the old one: {error}"
+                raise PasswordRejectedError(text, Reason.ACCOUNT) from error
+            raise
+
+    def _log_in(self, server: ServerPlan) -> None:
+        """Prove each valid password. That also fills the cache of caching_sha2_password, which every change empties,
+        and which nodes cannot fill over TLS if they know the server only by its public key.
+        """
+        accounts = [one for one in read_credentials(server.session, self.user) if one.admits_here]
+        for password in (self.old, self.new):
+            if not accounts or not all(account.method_for(password) for account in accounts):
+                continue
+            try:
+                login = replace(server.session.login, user=self.user, password=password, origin="")
+                with contextlib.closing(login.connect(server.address)):
+                    pass
+            except ServerError as error:  # a fence, a lock or a limit applies only once the password is accepted
+                is_denied = isinstance(error, Refused) and error.code in UNKNOWN_LOGIN
+                if is_denied or (isinstance(error, Disconnected) and not server.access.is_fenced):
+                    raise
+
+    def _accounts(self, server: ServerPlan) -> list[Credentials]:
+        """Return the user's accounts that have one of the passwords. Those for other hosts are not the cluster's.
+
+        A server that has missed an earlier change has neither, but under the same names as the source.
+        """
+        found, source = read_credentials(server.session, self.user), self.servers[0]
+        own = [one for one in found if one.method_for(self.old) or one.method_for(self.new)]
+        if own or server is source:
+            return own
+        hosts = {account.host for account in self._accounts(source)}
+        return [one for one in found if one.host in hosts and any(method.is_password for method in one.methods)]
+
+    def _is_logged(self) -> bool:
+        source = self.servers[0]
+        obstacle = AccountLog(source).obstacle
+        if obstacle and (self.has_failover or not (source.channels or source.access.is_read_only)):
+            raise OperationError(
+                f"{source.address} {obstacle}, so the password of {self.user} cannot be changed now. Run the same "
+                "command again when the source takes writes",
+                Reason.IN_USE,
+            )
+        return not self._why_unlogged()
+
+    def _why_unlogged(self) -> str:
+        """Return why each server must be changed by itself; '' if the binlog will do."""
+        source = self.servers[0]
+        if obstacle := AccountLog(source).obstacle:
+            return f"{source.address} {obstacle}"
+        plugins = {account.host: account.plugins for account in self._accounts(source)}
+        for server in self.servers[1:]:
+            for account in self._accounts(server):
+                if plugins.get(account.host, account.plugins) != account.plugins:
+                    return f"it has another authentication plugin on {server.address}"
+        return ""
+
+    @staticmethod
+    def _replicates(server: ServerPlan) -> bool:
+        """Return whether the source's changes soon arrive. A delayed replica gets them too late."""
+        return server.group is not None or any(
+            channel.receiving
+            and channel.applying
+            and not channel.delay
+            and channel.receiver_error.code not in LOGIN_ERRORS
+            for channel in server.channels
+        )

@@ -1,0 +1,94 @@
+"""Changes the password with which a replica logs in to the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
+from kingbus_node.jobs.changes.prepare.sessions import naming
+from kingbus_node.jobs.copies.cluster import ClusterView
+
+_RECONNECT_TIMEOUT: Final = 60.0
+_STOP_TIMEOUT: Final = 3600.0  # MariaDB's applier first finishes or rolls back its transaction
+
+
+class ClusterChannels:
+    """A server's channels that read from the cluster as one of `users`. Methods raise OperationError.
+
+    `is_complete`: each other channel with such a user is known to read from elsewhere.
+    """
+
+    def __init__(self, session: DbaSession, cluster: ClusterView, users: Collection[str]) -> None:
+        """Raises ServerError."""
+        self._session, self._cluster = session, cluster
+        channels = [channel for channel in read_channels(session) if channel.user in users]
+        name = cluster.name_for(session.dialect)
+        self.found = [one for one in channels if one.source.name == name or one.address in cluster.nodes]
+        self.is_complete = all(one in self.found or one.source.server_id for one in channels)
+
+    def check(self, password: bytes) -> None:
+        session = self._session
+        for channel in self.found:
+            if len(password) > (limit := session.dialect.max_channel_password):
+                raise OperationError(
+                    f"{session.address} cannot replicate with a password of over {limit} bytes. Choose a shorter one",
+                    Reason.ACCOUNT,
+                )
+            with naming(session.address):
+                session.take_on(Job.CHANGE_CHANNEL)
+                if self._would_lose_transactions(channel):
+                    raise OperationError(
+                        f"a new password would make {session.address} delete its relay logs, and the cluster has "
+                        "purged transactions that are in them. Let it apply those first",
+                        Reason.POSITION,
+                    )
+
+    def change(self, password: bytes) -> None:
+        """Set the password, and nothing else. Each thread that was running then runs again, and no other."""
+        session = self._session
+        self.check(password)  # again, because the server has gone on since the command began
+        for channel in self.found:
+            session.observer.step(f"Give the replica {session.address} the new password of {channel.user}")
+            with naming(session.address):
+                self._change(channel, password)
+                is_connected = partial(self._is_connected, channel.name)
+                if channel.connected and not session.wait_for_changes(is_connected, _RECONNECT_TIMEOUT):
+                    raise OperationError(
+                        f"{session.address} has not connected to the cluster again. Both passwords are valid. See its "
+                        "replication status, and run the same command again",
+                        Reason.REPLICATION,
+                    )
+
+    def _would_lose_transactions(self, channel: ChannelStatus) -> bool:
+        keeps_relay_logs = channel.applying and self._session.dialect.changes_receiver_alone
+        if keeps_relay_logs or channel.received == channel.applied:
+            return False
+        return not self._cluster.can_continue(
+            read_position(self._session), None if channel.by_gtid else channel.applied
+        )
+
+    def _change(self, channel: ChannelStatus, password: bytes) -> None:
+        session, dialect = self._session, self._session.dialect
+        name = channel.name if dialect.has_channel_filters or channel.name else None
+        running = {
+            "IO_THREAD": channel.receiving,
+            "SQL_THREAD": channel.applying and not dialect.changes_receiver_alone,
+        }
+        threads = [""] if all(running.values()) else [thread for thread, is_running in running.items() if is_running]
+        start = [dialect.start_replica(name, thread) for thread in threads]
+        change = dialect.change_source({"PASSWORD": session.secret(password.decode())}, name)
+        try:  # as one batch, which the server finishes even if this process is killed
+            session.run(*(dialect.stop_replica(name, one) for one in threads), change, *start, timeout=_STOP_TIMEOUT)
+        except (QueryError, Refused):
+            session.run(*start)
+            raise
+
+    def _is_connected(self, name: str) -> bool:
+        return any(channel.name == name and channel.connected for channel in read_channels(self._session))

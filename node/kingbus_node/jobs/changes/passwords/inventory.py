@@ -1,0 +1,141 @@
+"""Finds the secrets in a cluster's files, and who checks each: the nodes, the servers, or both."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from os.path import normpath
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kingbus_node.dbserver.client.connection import read_user
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.managed.base import admin_settings
+from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles
+from kingbus_node.serve.users import UsersError, load_users
+from kingbus_node.util.text_files import decode_password, decode_text
+from kingbus_node.util.tokens import clean_token
+from kingbus_node.util.yaml_text import YamlError, parse_yaml
+
+_TOKEN: Final = "token"
+
+
+class OwnerKind(StrEnum):
+    ACCOUNT = auto()  # on the source and its candidates
+    USER = auto()  # of the nodes
+    ADMIN = auto()  # the admin API
+
+
+class SecretOwner(NamedTuple):
+    kind: OwnerKind
+    name: str
+
+    def __str__(self) -> str:
+        """Return the name on the command line that means only this owner."""
+        return f"{self.kind}:{self.name}"
+
+    def describe(self) -> str:
+        if self.kind is OwnerKind.ADMIN:
+            return "the admin token"
+        return f"the password of {self.name} on the {'nodes' if self.kind is OwnerKind.USER else 'source'}"
+
+
+@dataclass(frozen=True, slots=True)
+class Secret:
+    """A password or token. Owners that share a file, and files that share an owner, can only change together.
+
+    `obstacle`: why it cannot be changed; '' if it can.
+    """
+
+    owners: tuple[SecretOwner, ...]
+    files: tuple[Path, ...]
+    obstacle: str = ""
+
+    def __str__(self) -> str:
+        return " and ".join(owner.describe() for owner in self.owners)
+
+    @property
+    def is_checked_by_nodes(self) -> bool:
+        return any(owner.kind is not OwnerKind.ACCOUNT for owner in self.owners)
+
+    def names(self, kind: OwnerKind) -> list[str]:
+        return [owner.name for owner in self.owners if owner.kind is kind]
+
+    def decode(self, content: bytes) -> bytes:
+        """Return the secret in the content of one of its files, as a node reads it."""
+        password = decode_password(content)
+        return clean_token(password.decode()).encode() if self.names(OwnerKind.ADMIN) else password
+
+
+def find_secrets(files: ClusterFiles) -> list[Secret]:
+    """Return all secrets of the cluster. Raises OperationError, ConfigError and ServerError."""
+    groups: list[list[tuple[SecretOwner, Path | None]]] = []
+    for owner, file in _uses(files):
+        related = [group for group in groups if any(owner == one or (file and file == other) for one, other in group)]
+        groups = [group for group in groups if group not in related]
+        groups.append([*(use for group in related for use in group), (owner, file)])
+    return [_secret(files, group) for group in groups]
+
+
+def select_secrets(secrets: Sequence[Secret], names: Sequence[str]) -> list[Secret]:
+    """Return the secrets with these names, each a user, an account or both. Raises OperationError."""
+    known = {str(owner): owner.name for secret in secrets for owner in secret.owners}
+    if unknown := [name for name in names if name not in (*known, *known.values())]:
+        choices = ", ".join(dict.fromkeys(known.values()))
+        raise OperationError(f"the cluster has no user or account {', '.join(unknown)}: expected one of {choices}")
+    return [secret for secret in secrets if any(str(one) in names or one.name in names for one in secret.owners)]
+
+
+def shortest_name(secret: Secret, secrets: Sequence[Secret]) -> str:
+    """Return a name that selects only this secret."""
+    owner = secret.owners[0]
+    return owner.name if select_secrets(secrets, [owner.name]) == [secret] else str(owner)
+
+
+def _uses(files: ClusterFiles) -> Iterator[tuple[SecretOwner, Path | None]]:
+    config = files.config
+    for settings in (config.source, admin_settings(config.source)):
+        file = settings.user_file and files.shown(settings.user_file)
+        user = read_user(settings.model_copy(update={"user_file": file}))
+        yield SecretOwner(OwnerKind.ACCOUNT, user), settings.password_file
+    yield from _uses_of_users(files, config.serve.users_file)
+    if config.admin.token_file is not None:
+        yield SecretOwner(OwnerKind.ADMIN, _TOKEN), config.admin.token_file
+
+
+def _uses_of_users(files: ClusterFiles, path: Path) -> Iterator[tuple[SecretOwner, Path | None]]:
+    is_directory = files.shown(path).is_dir()
+    listing = path / USERS if is_directory else path
+    try:
+        listed = parse_yaml(decode_text(files.read(listing) or b"")).value or []
+    except YamlError as error:
+        raise OperationError(f"{files.shown(listing)}: {error}") from None
+    if not isinstance(listed, list) or not all(isinstance(entry, dict) and "user" in entry for entry in listed):
+        raise OperationError(f"{files.shown(listing)}: expected a list of users, each with the key user")
+    entries = {str(entry["user"]): entry for entry in listed}
+    try:
+        unlisted = [name for name in load_users(files.shown(path))[0] if name not in entries] if is_directory else []
+    except UsersError as error:
+        raise OperationError(str(error)) from error
+    for name, entry in (*entries.items(), *((name, {"password_file": name}) for name in unlisted)):
+        uses = [(OwnerKind.USER, name, entry)]
+        if isinstance(account := entry.get("query_as"), dict):
+            uses.append((OwnerKind.ACCOUNT, str(account.get("user")), account))
+        for kind, user, login in uses:
+            file = login.get("password_file")
+            yield SecretOwner(kind, user), None if file is None else Path(normpath(listing.parent / str(file)))
+
+
+def _secret(files: ClusterFiles, uses: Sequence[tuple[SecretOwner, Path | None]]) -> Secret:
+    owners = tuple(dict.fromkeys(owner for owner, _ in uses))
+    paths = tuple(dict.fromkeys(file for _, file in uses if file is not None))
+    contents = {path: files.read(path) for path in paths}
+    obstacle = ""
+    if any(file is None for _, file in uses):
+        obstacle = "it is not in a file of its own. Move it to one, and name that with password_file"
+    elif outside := [path for path in paths if not files.shown(path).is_relative_to(files.directory)]:
+        obstacle = f"{outside[0]} is outside {files.directory}, so the hosts would not get it. Move it there"
+    elif missing := [path for path, content in contents.items() if content is None]:
+        obstacle = f"{files.shown(missing[0])} does not exist. Write the current one into it"
+    return Secret(owners, paths, obstacle)

@@ -1,0 +1,128 @@
+"""The progress of each secret's change, which a later run resumes.
+
+The old and the new secret are in the `companions` of its files, from before any server has the new one until none has
+the old one. The phases are in a file that stays in the cluster's directory.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.changes.passwords.inventory import Secret
+from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
+from kingbus_node.store.durable import fsync_directory
+from kingbus_node.util.rotating import companions
+
+RECORD: Final = "rotation.json"
+
+
+class ChangePhase(StrEnum):
+    """The values are stored."""
+
+    ACCEPTING = auto()  # the servers and the nodes are learning the new secret; all clients use the old one
+    SWITCHING = auto()  # all accept both, and the clients are getting the new one
+    WAITING = auto()  # the command has finished, and left the old one valid for clients that it cannot change
+    DISCARDING = auto()
+
+
+@dataclass(slots=True)
+class SecretChange:
+    """The change of one secret. `old` is None once only the nodes may still know it."""
+
+    secret: Secret
+    phase: ChangePhase
+    old: bytes | None = field(repr=False)
+    new: bytes = field(repr=False)
+
+
+class RotationProgress:
+    """The changes that have begun. Methods raise OperationError and OSError. A dry run stores nothing."""
+
+    def __init__(self, files: ClusterFiles, *, dry_run: bool) -> None:
+        self._files, self._dry_run = files, dry_run
+        self._path = files.directory / RECORD
+        try:
+            stored = json.loads(self._path.read_bytes()) if self._path.exists() else {}
+            self._phases = {str(name): ChangePhase(phase) for name, phase in stored.items()}
+        except (ValueError, AttributeError) as error:
+            raise OperationError(f"{self._path} is damaged, or from a later release: {error}") from error
+
+    def current(self, secret: Secret) -> bytes:
+        """Return the secret that the clients use."""
+        values = {self._read(secret, file) or b"" for file in secret.files}
+        if len(values) > 1:
+            names = " and ".join(str(self._files.shown(file)) for file in secret.files)
+            raise OperationError(f"{names} differ, but all hold {secret}. Give them the same content")
+        return values.pop()
+
+    def find(self, secret: Secret) -> SecretChange | None:
+        """Return the secret's unfinished change, if it has one."""
+        phase = None if secret.obstacle else self._phases.get(str(secret.owners[0]))
+        if phase is None:
+            return None
+        old, new = (self._read(secret, file) for file in companions(secret.files[0]))
+        if phase is ChangePhase.DISCARDING or (phase is ChangePhase.WAITING and old is not None):
+            current = self.current(secret)  # a person may have put the old one back
+            return SecretChange(secret, phase, new if current == old else old, current)
+        # Without the secrets, the record is that of a user who has been removed, and added again.
+        return None if old is None or new is None else SecretChange(secret, phase, old, new)
+
+    def begin(self, changes: Iterable[SecretChange]) -> None:
+        """Store the secrets, and then that their change has begun."""
+        changes = list(changes)
+        for change in changes:
+            for file in change.secret.files:
+                for companion, value in zip(companions(file), (change.old or b"", change.new), strict=True):
+                    self._files.set(companion, value)
+        self._write_files()
+        self.advance(changes, ChangePhase.ACCEPTING)
+
+    def advance(self, changes: Iterable[SecretChange], phase: ChangePhase) -> None:
+        for change in changes:
+            change.phase = self._phases[str(change.secret.owners[0])] = phase
+        self._store()
+
+    def switch(self, changes: Iterable[SecretChange]) -> None:
+        """Put the new secrets into the files that clients read."""
+        for change in changes:
+            for file in change.secret.files:
+                self._files.set(file, change.new)
+
+    def forget_old(self, changes: Iterable[SecretChange]) -> None:
+        """Delete the files that make nodes accept two secrets."""
+        for file in (file for change in changes for file in change.secret.files):
+            for companion in companions(file):
+                self._files.delete(companion)
+        self._write_files()
+
+    def end(self, done: Iterable[SecretChange], waiting: Iterable[SecretChange] = ()) -> None:
+        """Record the end of a run, in one step: until then, a repeat must not begin any of its changes again."""
+        for change in done:
+            del self._phases[str(change.secret.owners[0])]
+        self.advance(waiting, ChangePhase.WAITING)
+
+    def _read(self, secret: Secret, file: Path) -> bytes | None:
+        content = self._files.read(file)
+        try:
+            return None if content is None else secret.decode(content)
+        except (OSError, ValueError) as error:
+            raise OperationError(f"{self._files.shown(file)}: expected a text file with {secret}") from error
+
+    def _write_files(self) -> None:
+        if not self._dry_run:
+            self._files.write()
+
+    def _store(self) -> None:
+        if self._dry_run:
+            return
+        if self._phases:
+            write_private(self._path, json.dumps(self._phases, indent=2).encode() + b"\n")
+        else:
+            self._path.unlink(missing_ok=True)
+            fsync_directory(self._path.parent)

@@ -1,0 +1,386 @@
+"""The steps that change a secret without a failed login.
+
+1. Store the new secret in the cluster's directory.
+2. Make the servers and the nodes accept both, and prove the new one.
+3. Switch the clients: the nodes' files, and the replicas' channels.
+4. Discard the old one, unless a client may still need it.
+
+All secrets of a run take each step together, so the nodes get their files three times, however many there are.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol
+
+from kingbus_node.cluster.filtered_replicas import replica_id
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.jobs.changes.passwords.accounts import AccountChange, PasswordRejectedError
+from kingbus_node.jobs.changes.passwords.channels import ClusterChannels
+from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret
+from kingbus_node.jobs.changes.passwords.progress import ChangePhase, RotationProgress, SecretChange
+from kingbus_node.jobs.changes.prepare.accounts import generate_password
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.changes.prepare.sessions import naming
+from kingbus_node.jobs.cluster_files.files import ClusterFiles
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.rotating import companions
+
+_GRACE: Final = 2.0
+"""Seconds for a client that has just read the old secret from a file to log in with it."""
+
+
+class OldSecret(Enum):
+    """The time at which the old secret is discarded."""
+
+    WHEN_UNUSED = auto()
+    NOW = auto()
+    LATER = auto()
+
+
+class KnownReader(NamedTuple):
+    """A replica or CDC tool that the nodes serve, or remember."""
+
+    id: str
+    host: str
+    user: str
+    is_connected: bool
+    has_old_password: bool
+
+    def __str__(self) -> str:
+        return f"{self.id} from {self.host}{'' if self.is_connected else ' (away)'}"
+
+
+class KnownReaders(NamedTuple):
+    known: Sequence[KnownReader]
+    silent: Sequence[str]  # the nodes that have not reported theirs
+
+
+class RunningNodes(Protocol):
+    """The cluster whose secrets change. In a dry run, no method changes anything."""
+
+    @property
+    def files(self) -> ClusterFiles: ...
+
+    @property
+    def old_nodes(self) -> Collection[str]:
+        """The nodes of releases that accept only one secret."""
+
+    def apply(self) -> None:
+        """Write the changes of `files`, and return when the nodes use them."""
+
+    def view(self) -> ClusterView: ...
+
+    def servers(self) -> Sequence[Address]:
+        """Return the servers that the nodes log in to, the current source first."""
+
+    def readers(self) -> KnownReaders: ...
+
+    def disconnect(self, reader: KnownReader) -> None: ...
+
+    def check_token(self, file: Path) -> None:
+        """Raise an error unless each node accepts the token in the file."""
+
+
+@dataclass(frozen=True, slots=True)
+class RotationOptions:
+    """`replicas`: further servers whose channels are to be changed. `force`: accept that logins may fail."""
+
+    read_login: Callable[[], Login]
+    replicas: Sequence[Address] = ()
+    old: OldSecret = OldSecret.WHEN_UNUSED
+    force: bool = False
+
+
+class KeptSecret(NamedTuple):
+    """A secret whose old value stays valid, and the readers that may still use that."""
+
+    secret: Secret
+    readers: Sequence[KnownReader]
+
+
+@dataclass(slots=True)
+class _Replicas:
+    """The servers whose channels have the new passwords."""
+
+    ids: set[str] = field(default_factory=set)
+    users: set[str] = field(default_factory=set)  # of the channels
+    are_all: bool = True  # every server could be asked
+
+
+class Rotation:
+    """One run of a command. Methods raise OperationError, ConfigError, OSError, and what `nodes` raises."""
+
+    def __init__(self, nodes: RunningNodes, options: RotationOptions, observer: Observer) -> None:
+        self._nodes, self._options, self._observer = nodes, options, observer
+        self.progress = RotationProgress(nodes.files, dry_run=observer.dry_run)
+        self._warned: set[Address] = set()
+
+    def rotate(self, wanted: Sequence[Secret], given: bytes | None) -> list[KeptSecret]:
+        """Change the secrets, or continue with that. `given` is the new one, which otherwise is generated."""
+        found = {secret: self.progress.find(secret) for secret in wanted}
+        for secret, change in found.items():
+            if change is not None:
+                self._check_resumed(change, given)
+                self._observer.note(f"An earlier run has begun to change {secret}. This one continues it.")
+        with self._servers(wanted) as servers:
+            changes = [change or self._new_change(secret, given, servers) for secret, change in found.items()]
+            self._check(_in(changes, ChangePhase.ACCEPTING), servers)
+            self._with_channels(changes, ClusterChannels.check)
+            self.progress.begin(change for change in changes if found[change.secret] is None)
+            self._servers_accept(_in(changes, ChangePhase.ACCEPTING), servers)
+        self._nodes_accept(_in(changes, ChangePhase.ACCEPTING))
+        replicas = self._switch(_in(changes, ChangePhase.SWITCHING))
+        kept = [one for change in _in(changes, ChangePhase.SWITCHING) if (one := self._kept(change, replicas))]
+        waiting = [change for change in changes if change.secret in {one.secret for one in kept}]
+        self._discard([change for change in changes if change not in waiting], replicas, waiting)
+        return kept
+
+    def discard(self, changes: Sequence[SecretChange]) -> None:
+        """Discard the old secrets that `rotate` has left valid."""
+        if early := _in(changes, ChangePhase.ACCEPTING, ChangePhase.SWITCHING):
+            raise OperationError(
+                f"the change of {early[0].secret} was interrupted. Run `kingbus passwords rotate` again to finish it",
+                Reason.UNFINISHED,
+            )
+        waiting = _in(changes, ChangePhase.WAITING)
+        replicas = self._with_channels(waiting, ClusterChannels.check)
+        for change in waiting:
+            readers, silent = self._other_readers(change, replicas)
+            if silent and not self._options.force:
+                raise OperationError(
+                    f"{', '.join(silent)} did not say whether the old password is still in use. Nothing was changed. "
+                    "Try again, or add --force",
+                    Reason.IN_USE,
+                )
+            outdated = [reader for reader in readers if reader.is_connected and reader.has_old_password]
+            if outdated and not self._options.force:
+                raise OperationError(
+                    f"the old password of {outdated[0].user} is still in use by {', '.join(map(str, outdated))}. Give "
+                    "them the new one, or name a replica with --replica. To disconnect them instead, add --force",
+                    Reason.IN_USE,
+                )
+            if away := [reader for reader in readers if not reader.is_connected]:
+                self._observer.note(f"Warning: {', '.join(map(str, away))} will need the new password to return.")
+        self._discard(changes, self._with_channels(waiting, ClusterChannels.change), ())
+
+    # Checks, which change nothing
+
+    def _check_resumed(self, change: SecretChange, given: bytes | None) -> None:
+        owner = change.secret.owners[0]
+        if change.phase is ChangePhase.WAITING:
+            raise OperationError(
+                f"{change.secret} was changed before, and its old one is still valid. First run `kingbus passwords "
+                f"discard {owner}`",
+                Reason.UNFINISHED,
+            )
+        if given not in (None, change.new):
+            raise OperationError(
+                f"an interrupted run has given {owner.name} another password. Finish that first, by running this "
+                "without --password-file",
+                Reason.UNFINISHED,
+            )
+
+    def _new_change(self, secret: Secret, given: bytes | None, servers: Sequence[ServerPlan]) -> SecretChange:
+        if secret.obstacle:
+            raise OperationError(f"cannot change {secret}: {secret.obstacle}")
+        if (old := self.progress.current(secret)) == given:
+            raise OperationError(f"the new password is already {secret}")
+        if given is not None:
+            return SecretChange(secret, ChangePhase.ACCEPTING, old, given)
+        if secret.names(OwnerKind.ACCOUNT):
+            new = generate_password(server.variables for server in servers)
+        else:  # a server's policy could ask for more than a channel stores
+            new = secrets.token_hex(16).encode()
+        return SecretChange(secret, ChangePhase.ACCEPTING, old, new)
+
+    def _check(self, changes: Sequence[SecretChange], servers: Sequence[ServerPlan]) -> None:
+        for account in self._accounts(changes, servers):
+            account.check()
+        for change in changes:
+            single = list(self._nodes.old_nodes) if change.secret.is_checked_by_nodes else []
+            for account in self._accounts([change], servers):
+                single += [str(server.address) for server in account.with_one_password()]
+            if not single:
+                continue
+            problem = (
+                f"{', '.join(single)} cannot accept two passwords, so logins can fail for some seconds while "
+                f"{change.secret} changes, and a client that this command cannot change fails until you do"
+            )
+            if not self._options.force:
+                raise OperationError(f"{problem}. To change it anyway, add --force", Reason.SETTINGS)
+            self._observer.note(f"Warning: {problem}.")
+
+    # Steps
+
+    def _servers_accept(self, changes: Sequence[SecretChange], servers: Sequence[ServerPlan]) -> None:
+        for change in changes:
+            for number, account in enumerate(self._accounts([change], servers)):
+                try:
+                    account.accept_both()
+                except PasswordRejectedError:
+                    if number == 0:  # or else an account already has it
+                        self.progress.forget_old([change])
+                        self.progress.end([change])
+                    raise
+
+    def _nodes_accept(self, changes: Sequence[SecretChange]) -> None:
+        checked_by_nodes = [change for change in changes if change.secret.is_checked_by_nodes]
+        if checked_by_nodes:
+            self._observer.step("Let the nodes accept the old and the new secrets")
+            self._nodes.apply()
+        if not (self._observer.dry_run or self._nodes.old_nodes):
+            for change in checked_by_nodes:
+                self._prove_on_nodes(change)
+        self.progress.advance(changes, ChangePhase.SWITCHING)
+
+    def _prove_on_nodes(self, change: SecretChange) -> None:
+        if change.secret.names(OwnerKind.ADMIN):
+            self._nodes.check_token(companions(change.secret.files[0]).new)
+        for user in change.secret.names(OwnerKind.USER):
+            for node in self._nodes.view().nodes:
+                try:
+                    Login(user, change.new).connect(node).close()
+                except ServerError as error:
+                    if isinstance(error, Refused) and error.code in UNKNOWN_LOGIN:
+                        raise OperationError(f"{error}. Clients still use the old password", Reason.ACCOUNT) from error
+                    self._observer.note(f"The new password of {user} cannot be tried on {node}: {error}.")
+
+    def _switch(self, changes: Sequence[SecretChange]) -> _Replicas:
+        if changes:
+            self._observer.step("Switch the nodes to the new secrets")
+            self.progress.switch(changes)
+            self._nodes.apply()
+        return self._with_channels(changes, ClusterChannels.change)
+
+    def _kept(self, change: SecretChange, replicas: _Replicas) -> KeptSecret | None:
+        """Decide whether the old secret stays valid. Of a user without known readers, the nodes know too little."""
+        users, policy = change.secret.names(OwnerKind.USER), self._options.old
+        if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
+            return None
+        readers, silent = self._other_readers(change, replicas)
+        may_be_unused = policy is OldSecret.WHEN_UNUSED and not readers and replicas.users >= set(users)
+        if may_be_unused and replicas.are_all and not silent:
+            return None
+        return KeptSecret(change.secret, readers)
+
+    def _other_readers(self, change: SecretChange, replicas: _Replicas) -> KnownReaders:
+        """Return the readers that log in with a secret, except for the `replicas`."""
+        if not (users := change.secret.names(OwnerKind.USER)):
+            return KnownReaders((), ())
+        known, silent = self._nodes.readers()
+        return KnownReaders([one for one in known if one.user in users and one.id not in replicas.ids], silent)
+
+    def _discard(self, changes: Sequence[SecretChange], replicas: _Replicas, waiting: Sequence[SecretChange]) -> None:
+        if changes:
+            self._observer.check_interrupt(0.0 if self._observer.dry_run else _GRACE)
+            with self._servers([change.secret for change in changes if change.old is not None]) as servers:
+                self.progress.advance(changes, ChangePhase.DISCARDING)
+                for account in self._accounts(changes, servers):
+                    account.accept_both()  # for a server that has returned meanwhile
+                    account.discard_old()
+            self._observer.step("Let the nodes forget the old secrets")
+            self.progress.forget_old(changes)
+            self._nodes.apply()
+            for change in changes:
+                self._disconnect(self._other_readers(change, replicas))
+        self.progress.end(changes, waiting)
+
+    def _disconnect(self, readers: KnownReaders) -> None:
+        for reader in readers.known:
+            # The nodes take a moment to report an old password, and a leaked one must not be missed.
+            if reader.is_connected and (reader.has_old_password or self._options.old is OldSecret.NOW):
+                self._observer.step(f"Disconnect {reader}, which may have logged in with the old password")
+                self._nodes.disconnect(reader)
+        if readers.silent:
+            self._observer.note_once(
+                f"Warning: {', '.join(readers.silent)} did not list its readers, so one may still be connected there "
+                "with an old password. See `kingbus replicas list`."
+            )
+
+    # Logins
+
+    def _accounts(self, changes: Sequence[SecretChange], servers: Sequence[ServerPlan]) -> list[AccountChange]:
+        has_failover = self._nodes.files.config.source.failover.mode != "off"
+        return [
+            AccountChange(servers, user, change.old, change.new, has_failover)
+            for change in changes
+            for user in change.secret.names(OwnerKind.ACCOUNT)
+            if change.old is not None
+        ]
+
+    @contextlib.contextmanager
+    def _servers(self, wanted: Sequence[Secret]) -> Iterator[list[ServerPlan]]:
+        """Yield the servers that have the accounts, the current source first; none if no secret is an account's."""
+        has_account = any(secret.names(OwnerKind.ACCOUNT) for secret in wanted)
+        with contextlib.ExitStack() as stack:
+            servers: list[ServerPlan] = []
+            for address in self._nodes.servers() if has_account else ():
+                if (session := self._log_in(address, Job.ATTACH, may_be_away=bool(servers))) is None:
+                    self._accept_absence(address)
+                    continue
+                stack.callback(session.close)
+                with naming(address):
+                    servers.append(ServerPlan(session))
+            yield servers
+
+    def _accept_absence(self, address: Address) -> None:
+        problem = (
+            f"{address} does not respond. It gets the new passwords when it replicates again, but until then the nodes "
+            "cannot log in there. If it does not start replicating by itself, change the passwords once more"
+        )
+        if not self._options.force:
+            raise OperationError(f"{problem}. Start it or retire it, or to go on without it, add --force", Reason.LOGIN)
+        if address not in self._warned:
+            self._warned.add(address)
+            self._observer.note(f"Warning: {problem}.")
+
+    def _with_channels(
+        self, changes: Sequence[SecretChange], action: Callable[[ClusterChannels, bytes], None]
+    ) -> _Replicas:
+        """Call `action` with each user's channels on each server, and its new password. An address that a reader has
+        reported is never tried, because anyone with a leaked password could then collect the DBA's.
+        """
+        replicas, named = _Replicas(), self._options.replicas
+        users = {user for change in changes for user in change.secret.names(OwnerKind.USER)}
+        if not users:
+            return replicas
+        cluster = self._nodes.view()
+        may_be_candidates = cluster.has_failover and not users <= set(cluster.filtered_users)
+        for address in dict.fromkeys((*(self._nodes.servers() if may_be_candidates else ()), *named)):
+            if (session := self._log_in(address, Job.INSPECT, may_be_away=address not in named)) is None:
+                replicas.are_all = False
+                continue
+            with contextlib.closing(session), naming(address):
+                found = [(ClusterChannels(session, cluster, one.secret.names(OwnerKind.USER)), one) for one in changes]
+                for channels, change in found:
+                    action(channels, change.new)
+                    replicas.users.update(channel.user for channel in channels.found)
+                if all(channels.is_complete for channels, _ in found):
+                    replicas.ids.add(replica_id(read_identity(session).key))
+        return replicas
+
+    def _log_in(self, address: Address, job: Job, *, may_be_away: bool) -> DbaSession | None:
+        with naming(address), first_login():
+            try:
+                return DbaSession(self._options.read_login(), address, self._observer, job=job)
+            except Disconnected:
+                if may_be_away:
+                    return None
+                raise
+
+
+def _in(changes: Sequence[SecretChange], *phases: ChangePhase) -> list[SecretChange]:
+    return [change for change in changes if change.phase in phases]

@@ -1,0 +1,172 @@
+"""The cluster's accounts on a server.
+
+With failover, they are created on each server separately, outside its binlog. So a candidate gets no errant
+transaction, a privilege that only one release knows stops no replica, and nothing waits for semi-sync. For a cluster
+without failover, see `shared_account`.
+"""
+
+from __future__ import annotations
+
+import secrets
+import string
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing
+from dataclasses import replace
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.privileges import privilege_refusal, rewind_privileges
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import Dialect, quote
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
+from kingbus_node.dbserver.facts.grants import Grants, read_grants
+from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.cluster_files.files import NodeAccount
+from kingbus_node.util.text_files import password_hint
+from kingbus_node.wire.auth import native_hash
+
+_LENGTH: Final = 28
+_CLASSES: Final = (string.ascii_lowercase, string.ascii_uppercase, string.digits, "-_.")
+_POLICY_PREFIXES: Final = ("validate_password", "simple_password_check")
+_MARIADB_VALIDATORS: Final = ("simple_password_check", "cracklib_password_check", "password_reuse_check")
+_FENCED: Final = (3032, ER.NEW_ABORTING_CONNECTION)
+"""ER_SERVER_OFFLINE_MODE, and a failed init_connect. Both come after the password was accepted."""
+
+
+def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
+    """Return a random password that the validation plugins of servers with these variables accept."""
+    length, each = _LENGTH, 2
+    for name, value in (item for variables in servers for item in variables.items()):
+        if name.startswith(_POLICY_PREFIXES) and value.isdigit():
+            if name.endswith("length"):
+                length = max(length, int(value))
+            elif not name.endswith("percentage"):
+                each = max(each, int(value))
+    characters = [secrets.choice(kind) for kind in _CLASSES for _ in range(each)]
+    characters += [secrets.choice(string.ascii_letters + string.digits) for _ in range(length - 1 - len(characters))]
+    secrets.SystemRandom().shuffle(characters)
+    return (secrets.choice(string.ascii_letters) + "".join(characters)).encode()  # a dash would look like an option
+
+
+def plan_accounts(server: ServerPlan, accounts: Iterable[NodeAccount], *, failover: bool) -> dict[str, list[str]]:
+    """Return the statements that create the accounts or complete their privileges, by the user that needs any. Raises
+    OperationError if one exists with another password, or if the DBA's account could not run the statements.
+    """
+    session = server.session
+    planned: dict[str, list[str]] = {}
+    to_grant: list[str] = []
+    for account in accounts:
+        host, grants = find_account(session, account)
+        name = f"{quote(account.user)}@{quote(host or '%')}"
+        statements = [create_user(server, account, name)] if host is None else []
+        if missing := grants.missing(dict.fromkeys(node_privileges(server.dialect, account, failover=failover))):
+            statements.append(f"GRANT {', '.join(missing)} ON *.* TO {name}")
+            to_grant += missing
+        reads_performance_schema = account.manages and server.dialect.relies_on_performance_schema
+        if reads_performance_schema and not grants.has("SELECT", "performance_schema.*"):
+            statements.append(f"GRANT {OPTIONAL_GRANT} TO {name}")
+        if statements:
+            planned[account.user] = statements
+    if planned:
+        check_may_grant(session, to_grant)
+    return planned
+
+
+def find_account(session: DbaSession, account: NodeAccount) -> tuple[str | None, Grants]:
+    """Return the account's host part, which is None if it does not exist, and its privileges. Raises OperationError if
+    the nodes could not log in with it.
+    """
+    refuse_anonymous_account(session, account)
+    if (host := _existing_host(session, account)) is None:
+        return None, Grants(granted=(), revoked=())
+    return host, read_grants(session, f"{quote(account.user)}@{quote(host)}")
+
+
+def node_privileges(dialect: Dialect, account: NodeAccount, *, failover: bool) -> Iterator[str]:
+    """Yield the account's global privileges, as SHOW GRANTS names them."""
+    if account.reads:
+        yield "REPLICATION SLAVE"
+        yield dialect.binlog_monitor_privilege
+        if failover:
+            yield dialect.fence_privilege
+    if account.manages:
+        yield from dialect.admin_privileges
+    if account.rewinds:
+        yield from rewind_privileges(dialect)
+
+
+def create_user(
+    server: ServerPlan, account: NodeAccount, name: str, *, is_logged: bool = False, requirement: str = ""
+) -> str:
+    """Return the statement that creates the account. If it `is_logged`, the binlog gets only a hash."""
+    if hint := password_hint(account.password):
+        raise OperationError(
+            f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one", Reason.ACCOUNT
+        )
+    # MySQL logs a hash in place of the password. MariaDB logs the statement as it is, and often has no TLS.
+    if server.dialect.takes_password_hash and (is_logged or not insists_on_text(server)):
+        digest = native_hash(account.password).hex().upper()
+        password = f"PASSWORD {quote(server.session.secret(f'*{digest}', 'hash'))}"
+    else:
+        password = quote(server.session.secret(account.password.decode(errors="surrogateescape")))
+    verb = "CREATE USER IF NOT EXISTS" if is_logged else "CREATE USER"
+    return f"{verb} {name} IDENTIFIED BY {password}{requirement} PASSWORD EXPIRE NEVER"
+
+
+def insists_on_text(server: ServerPlan) -> bool:
+    """Return whether a MariaDB server refuses a new password's hash, because it cannot validate that."""
+    validates = any(name.startswith(_MARIADB_VALIDATORS) for name in server.variables)
+    return validates and server.variables.get("strict_password_validation") == "ON"
+
+
+def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
+    """Return the host part of the account, or None if it does not exist. Raises OperationError for another password."""
+    hosts = session.query(f"SELECT Host FROM mysql.user WHERE User = {quote(account.user)}")
+    if not hosts:
+        return None
+    problem = f"{account.file} does not exist"
+    if not account.is_new:
+        try:
+            login = replace(session.login, user=account.user, password=account.password, origin="")
+            with closing(login.connect(session.address)) as connection:
+                return str(connection.query("SELECT CURRENT_USER()")[0][0]).rpartition("@")[2]
+        except (Refused, QueryError, Disconnected) as error:
+            if getattr(error, "code", None) in _FENCED and len(hosts) == 1:
+                return str(hosts[0][0])
+            if not isinstance(error, Refused):
+                raise
+            hint = password_hint(account.password)
+            problem = f"the password in {account.file}{f', which {hint},' if hint else ''} does not work ({error})"
+    raise OperationError(
+        f"{session.address} already has an account {account.user}, and {problem}. Put the account's password into that "
+        "file, or choose another name with --user or --admin-user",
+        Reason.ACCOUNT,
+    )
+
+
+def refuse_anonymous_account(session: DbaSession, account: NodeAccount) -> None:
+    """Refuse an account without a name for this machine, which the server would prefer to one for any host."""
+    host = session.value("SELECT USER()").rpartition("@")[2]
+    users = session.query(f"SELECT User FROM mysql.user WHERE Host = {quote(host)}")
+    if ("",) in users and (account.user,) not in users:
+        drop = "SET sql_log_bin = 0; DROP USER" if session.job.changes_server else "DROP USER IF EXISTS"
+        raise OperationError(
+            f"{session.address} has an anonymous account, which would keep {account.user} from logging in from this "
+            f"machine. Run there: {drop} ''@{quote(host)}",
+            Reason.ACCOUNT,
+        )
+
+
+def missing_to_grant(session: DbaSession, privileges: Iterable[str]) -> list[str]:
+    """Return what the DBA's account lacks to create accounts with these privileges."""
+    missing = session.grants.missing(("CREATE USER", *privileges))
+    return missing if session.grants.may_grant else [*missing, "GRANT OPTION"]
+
+
+def check_may_grant(session: DbaSession, privileges: Iterable[str]) -> None:
+    """Raise OperationError unless the DBA's account can create accounts with these privileges."""
+    if missing := missing_to_grant(session, privileges):
+        raise privilege_refusal(session.grants, session.login.user, session.address, session.job, missing)

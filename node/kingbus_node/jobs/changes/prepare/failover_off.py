@@ -1,0 +1,63 @@
+"""The script that gives a server its own settings back once failover is turned off.
+
+It is written before failover changes anything. A restart would restore most of them too, but not the persisted ones.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.dbserver.dba.settings import literal
+from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.dbserver.init_connect import UNFENCED_SQL
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.util.addresses import Address
+
+_TUNED: Final = ("innodb_flush_log_at_trx_commit", "sync_binlog", "slave_net_timeout")
+"""Settings that `prepare` changes only for failover. The binlog, GTIDs and server_id stay: replicas rely on them."""
+_IS_WRITABLE: Final = "CONCAT(@@GLOBAL.read_only) IN ('0', 'OFF')"  # a number, or a word since MariaDB 12.0
+
+
+def file_name(address: Address) -> str:
+    return "failover-off-" + re.sub(r"[^\w.-]", "_", f"{address.host}-{address.port}") + ".sql"
+
+
+def script(server: ServerPlan) -> bytes:
+    """Return the script for a server whose settings are planned, but not changed yet. Raises ServerError."""
+    header = f"-- The settings of {server.address} before failover. See docs/tasks/turn-failover-off.md.\n"
+    return (header + "".join(f"{statement};\n" for statement in _statements(server))).encode()
+
+
+def _statements(server: ServerPlan) -> Iterator[str]:
+    variables, persisted = server.variables, read_persisted(server.session)
+    yield "SET SESSION sql_mode = ''"
+    yield from _semi_sync_statements(server)
+    to_persist: list[str] = [name for name in _TUNED if name in server.persist]
+    if server.dialect.has_set_persist:
+        to_persist.append("replica_net_timeout")  # `replicas add` and `rejoin` lower it later
+    for name in (*to_persist, *(name for name in _TUNED if name in server.option_lines)):
+        yield f"SET GLOBAL {name} = {literal(name, variables[name])}"
+    for name in to_persist:
+        if name in persisted:
+            yield f"SET PERSIST_ONLY {name} = {literal(name, persisted[name])}"
+        else:
+            yield f"RESET PERSIST IF EXISTS {name}"
+    if variables["event_scheduler"] == "ON":  # on the source, it is still as the DBA last set it
+        yield f"SET GLOBAL event_scheduler = IF({_IS_WRITABLE}, @@GLOBAL.event_scheduler, 'ON')"
+    if server.dialect.has_offline_mode:
+        yield "RESET PERSIST IF EXISTS offline_mode"
+        yield "SET GLOBAL offline_mode = OFF"
+    else:
+        yield f"SET GLOBAL init_connect = {UNFENCED_SQL}"
+
+
+def _semi_sync_statements(server: ServerPlan) -> Iterator[str]:
+    variables = server.variables
+    *options, enabled = map(variables.own_name, server.dialect.semi_sync_settings)
+    yield f"SET GLOBAL {enabled} = OFF"  # in any case: a commit that is waiting would keep its endless timeout
+    for name in options:
+        yield f"SET GLOBAL {name} = {literal(name, variables[name]) if name in variables else 'DEFAULT'}"
+    if variables.get(enabled) == "ON":  # not on a replica, whose applier would wait for an acknowledgement
+        yield f"SET GLOBAL {enabled} = {_IS_WRITABLE}"

@@ -1,0 +1,101 @@
+"""Finds the replicas that must turn GTIDs on together with the source. One that is left out would stop.
+
+The DBA's password goes only to a server that the user has named. Anyone with a replica's password can connect to the
+cluster, and would get the DBA's if its address were trusted.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.sessions import read_registered_replicas
+from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+from kingbus_node.jobs.changes.prepare.running_cluster import ClusterReader, RunningCluster
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.util.addresses import Address
+
+
+@dataclass(slots=True)
+class FoundReplicas:
+    """The replicas that are no candidates. `obstacles`: why the list may be incomplete, each with its remedy."""
+
+    servers: list[ServerPlan] = field(default_factory=list)
+    obstacles: list[str] = field(default_factory=list)
+
+
+def find_replicas(
+    servers: Sequence[ServerPlan],
+    request: PrepareRequest,
+    cluster: RunningCluster | None,
+    open_server: Callable[[Address], ServerPlan],
+) -> FoundReplicas:
+    """Log in to the replicas that the user has named, and look for others of the `servers`, of which the first is the
+    source. Raises OperationError and ServerError.
+    """
+    source, found = servers[0], FoundReplicas()
+    known = {server.identity.uuid for server in servers}
+    for server in map(open_server, request.replicas):
+        if server.identity.uuid and server.identity.uuid not in known:  # MariaDB has none, and takes both kinds
+            known.add(server.identity.uuid)
+            found.servers.append(server)
+            if not server.channels:  # a mistyped address must not change another application's server
+                found.obstacles.append(f"{server.address} is no replica. Correct or leave out that --replica")
+    if not source.lacks_gtids:
+        return found
+    known |= {name.lower() for name in request.ignored_replicas}
+    if cluster is not None:
+        known.add(cluster.view.state.metadata.cluster_uuid)
+        if cluster.silent:
+            names = ", ".join(cluster.silent)
+            found.obstacles.append(f"{names} did not respond, and may have replicas. Start or remove that node")
+        unnamed = [one for one in cluster.readers if one.uuid and one.uuid not in known]
+        found.obstacles += _describe_readers(unnamed, source.address.port)
+    everyone = [*servers, *found.servers]
+    for server in everyone:
+        expected = sum(one.replicates_from(server) and one.channels[0].connected for one in everyone)
+        expected += server is source and cluster is not None
+        found.obstacles += _unknown_replicas(server, expected, known)
+    return found
+
+
+def _describe_readers(readers: Sequence[ClusterReader], default_port: int) -> Iterator[str]:
+    """Yield the obstacles for the cluster's readers that seem to be MySQL servers, and that the user has not named."""
+    options = []
+    for reader in readers:
+        if reader.is_connected:
+            options.append(f"--replica {shlex.quote(str(Address(reader.host, reader.port or default_port)))}")
+        else:  # its address may be another machine's by now
+            yield (
+                f"the cluster's replica {reader.id} at {reader.host} is not connected. Start it, or if it is gone, run "
+                f"`kingbus replicas forget {reader.id}`"
+            )
+    if options:
+        names = ", ".join(f"{one.id} (user {one.user})" for one in readers if one.is_connected)
+        yield (
+            f"the cluster's replicas need GTIDs too, and get your password only if you name them: {names}. If these "
+            f"addresses are your servers, add `{' '.join(options)}`. For one that is no MySQL server, add "
+            "--ignore-replica ID"
+        )
+
+
+def _unknown_replicas(server: ServerPlan, expected: int, known: Collection[str]) -> Iterator[str]:
+    """Yield an obstacle for each MySQL server that replicates directly from this one, and is not `known`. `expected`:
+    the number of its known readers. Their accounts tell nothing, since the cluster may share one with replicas.
+    """
+    if not (readers := server.readers()):
+        return
+    try:
+        registered = read_registered_replicas(server.session)
+    except (QueryError, Refused):
+        if len(readers) > expected:
+            yield f"{server.address} has replicas, which your account may not list. Name each with --replica HOST:PORT"
+        return
+    for replica in registered:
+        if replica.uuid and replica.uuid not in known:
+            yield (
+                f"{server.address} has a replica with server_id {replica.server_id}. Name it with --replica HOST:PORT, "
+                f"or if it is no MySQL server, add --ignore-replica {replica.uuid}"
+            )

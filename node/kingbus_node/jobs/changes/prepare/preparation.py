@@ -1,0 +1,395 @@
+"""The order of ``kingbus source prepare``: check all servers, write the files, change the servers, check the result.
+
+Each run compares the servers and the files with what is needed, so it needs no journal to continue after a kill. The
+passwords are on disk before an account has them, and the servers are ready before a file turns failover on, which a
+node may notice at once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from kingbus_node.dbserver.client.connection import read_user
+from kingbus_node.dbserver.dba.databases import is_empty
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.settings import change, run_while_read_only
+from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.jobs.changes.prepare import auto_position, check, configuration, failover_off, foreign_semi_sync
+from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
+from kingbus_node.jobs.changes.prepare.candidates import refuse_unrelated
+from kingbus_node.jobs.changes.prepare.console import row_format_advice
+from kingbus_node.jobs.changes.prepare.gtid_mode import WITHOUT_GTIDS, GtidChange
+from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
+from kingbus_node.jobs.changes.prepare.members import Members
+from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+from kingbus_node.jobs.changes.prepare.running_cluster import ClusterLookup, RunningCluster
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.changes.prepare.session_defaults import differing_session_defaults
+from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers
+from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
+from kingbus_node.jobs.cluster_files import kubernetes
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount
+from kingbus_node.util.addresses import Address
+
+_DEFAULT_SERVER_ID: Final = 1
+
+
+@dataclass(frozen=True, slots=True)
+class PrepareResult:
+    """The servers with the work that is left on each, the source first, and what the candidates need next."""
+
+    files: ClusterFiles
+    servers: Sequence[ServerPlan]
+    empty: Sequence[Address] = ()  # candidates to fill
+    direct: Sequence[Address] = ()  # candidates that replicate from the source instead of the cluster
+    awaits_gtids: bool = False  # nothing was changed, because failover needs the DBA to turn them on first
+    elsewhere: Sequence[str] = ()  # the work that is left on members and replicas, in sentences
+    is_running: bool = False  # whether the cluster of these files runs
+
+
+def prepare(
+    request: PrepareRequest, files: ClusterFiles, login: Login, lookup: ClusterLookup, observer: Observer
+) -> PrepareResult:
+    """Prepare the servers, and write the cluster's files. Raises OperationError, ConfigError and OSError."""
+    failover = configuration.has_failover(files, request)
+    if failover and request.members:
+        raise OperationError(
+            "--member is for a source whose failover is another system's, and this cluster has its own. Name the "
+            "server with --candidate"
+        )
+    addresses = configuration.servers_to_prepare(files, request)
+    with (
+        open_servers(addresses, login, observer, failover=failover, logins=request.logins) as servers,
+        contextlib.ExitStack() as stack,
+        naming(request.source),
+    ):
+        preparation = _Preparation(request, files, servers, lambda one: open_replica(one, login, observer, stack))
+        if failover or request.gtids:
+            preparation.find_cluster(lookup)
+        return preparation.run()
+
+
+class _Preparation:
+    def __init__(
+        self,
+        request: PrepareRequest,
+        files: ClusterFiles,
+        servers: Sequence[ServerPlan],
+        open_server: Callable[[Address], ServerPlan],
+    ) -> None:
+        self._request, self._files, self._servers, self._open_server = request, files, servers, open_server
+        self._source, *self._candidates = servers
+        self._observer = self._source.session.observer
+        self._taken = {number for server in servers for number in check.used_server_ids(server.session)}
+        self._is_running = files.exists and read_user(files.config.source) in self._source.readers()
+        self._cluster: RunningCluster | None = None
+        self._no_answer = ""  # why a cluster that runs could not be asked
+
+    def find_cluster(self, lookup: ClusterLookup) -> None:
+        """Ask the admin API, if there is a sign that the cluster runs."""
+        if not (self._is_running or lookup.is_named):
+            return
+        try:
+            cluster = lookup.read()
+            if cluster.view.source_identity.name != self._source.identity.name:
+                raise OperationError(f"the cluster at --admin has the source {cluster.view.source}")
+        except OperationError as error:
+            if error.reason is Reason.INTERRUPTED:
+                raise
+            self._no_answer = str(error) if self._is_running else ""
+        else:
+            self._cluster, self._is_running = cluster, self._files.exists
+            self._taken |= set(cluster.view.replicas.values())
+
+    def run(self) -> PrepareResult:
+        request, files, source = self._request, self._files, self._source
+        is_new = not files.exists
+        listed = () if is_new else files.config.source.servers
+        had_failover = not is_new and files.config.source.failover.mode != "off"
+        knows_rejoin = self._cluster.knows_rejoin if self._cluster else not (files.hosts or self._is_running)
+        configuration.plan_configuration(files, request, source, self._taken, knows_rejoin=knows_rejoin)
+        if not knows_rejoin:
+            self._warn_of_earlier_nodes(had_failover=had_failover)
+        configuration.plan_tls(files, source.session, is_new=is_new)
+        reader, admin = configuration.name_accounts(files, request, self._servers)
+        self._refuse_unsuitable(failover=admin is not None)
+        for server in self._candidates:
+            with naming(server.address):
+                refuse_unrelated(server, source, is_listed=server.address in listed or self._reads_cluster(server))
+        self._plan_semi_sync(reader, admin, is_new=is_new)
+        result = self._without_failover(reader) if admin is None else self._with_failover(reader, admin)
+        return replace(result, is_running=self._is_running)
+
+    def _without_failover(self, reader: NodeAccount) -> PrepareResult:
+        request, files, source = self._request, self._files, self._source
+        members = Members(source, request.members, reader, files.config.source.server_id)
+        members.check_galera()
+        self._plan_settings(None, ())
+        gtids = self._plan_gtids() if request.gtids else None
+        if source.lacks_gtids and not request.gtids:
+            self._observer.note(WITHOUT_GTIDS)
+        self._check_source(reader)
+        account = SharedAccount(source, reader, members)
+        self._plan_keys(files, {source.address: check.public_key(source.session)}, reader, None)
+
+        self._write(files, files.write)
+        account.create()
+        self._change_settings(source)
+        on_replicas = gtids.run() if gtids else []
+        source.session.after_changes(partial(self._check, source, reader, None))
+        left = source.session.after_changes(partial(self._record_members, members, account, reader))
+        self._check_retention()
+        return PrepareResult(files, self._servers, elsewhere=[*on_replicas, *(left or ())])
+
+    def _with_failover(self, reader: NodeAccount, admin: NodeAccount) -> PrepareResult:
+        files, source = self._files, self._source
+        empty = [server for server in self._candidates if not server.channels and is_empty(server.session)]
+        self._plan_settings(admin, empty)
+        gtids = self._plan_gtids()
+        if source.lacks_gtids and gtids is None:
+            return PrepareResult(files, self._servers, awaits_gtids=True)
+        self._check_source(reader)
+        account_statements = [self._plan_account_statements(server, reader, admin) for server in self._servers]
+        self._plan_keys(files, {one.address: check.public_key(one.session) for one in self._servers}, reader, admin)
+        self._plan_failover_off(admin)
+        self._compare_session_defaults()
+        self._describe_rewind(admin)
+
+        self._write(files, files.write_without_failover)
+        for server, statements in zip(self._servers, account_statements, strict=True):
+            with naming(server.address):
+                self._set_up_failover(server, statements)
+        on_replicas = gtids.run() if gtids else []
+        self._switch_to_auto_position(has_gtids=gtids is not None)
+        is_held = self._request.awaits_restarts and self._candidates[0].option_lines
+        if files.changes and self._request.lists_candidates and not is_held:
+            source.session.after_changes(files.write)
+        for server in self._servers:
+            with naming(server.address):
+                server.session.after_changes(partial(self._check, server, reader, admin))
+        self._check_retention()
+        direct = [server.address for server in self._candidates if server.replicates_from(source)]
+        return PrepareResult(files, self._servers, [server.address for server in empty], direct, elsewhere=on_replicas)
+
+    # Plans, which change nothing
+
+    def _refuse_unsuitable(self, *, failover: bool) -> None:
+        source = self._source
+        for server in self._servers:
+            dialect, problem = server.dialect, ""
+            if dialect.flavor is not source.dialect.flavor:
+                problem = (
+                    f"is {dialect.flavor}, and {source.address} is {source.dialect.flavor}: they cannot replace each "
+                    "other"
+                )
+            elif failover and not dialect.can_be_managed:
+                problem = (
+                    f"is too old for failover: upgrade it to {'.'.join(map(str, dialect.oldest_managed))} or newer"
+                )
+            elif dialect.is_mariadb and self._request.mode == "automatic":
+                problem = "is MariaDB, and automatic failover needs MySQL. Use --failover manual"
+            if problem:
+                raise OperationError(f"{server.address} {problem}", Reason.SETTINGS)
+
+    def _reads_cluster(self, server: ServerPlan) -> bool:
+        """Return whether the server and the cluster both say so. On MariaDB, all clusters may have one server_id."""
+        if self._cluster is None:
+            return False
+        view = self._cluster.view
+        names = [channel.source.name for channel in server.channels]
+        return names == [view.name_for(server.dialect)] and server.identity.server_id in view.replicas.values()
+
+    def _warn_of_earlier_nodes(self, *, had_failover: bool) -> None:
+        failover = self._files.config.source.failover
+        if self._request.rejoin not in (None, "manual"):
+            self._observer.note_once(
+                "Warning: nodes of earlier releases reject source.failover.rejoin. Upgrade them first."
+            )
+        elif not had_failover and failover.mode != "off" and failover.rejoin == "manual" and not self._request.rejoin:
+            self._observer.note_once(
+                "A former source will not rejoin by itself, because a node may be of an earlier release. If none is, "
+                "run `kingbus source prepare` with --rejoin clean."
+            )
+
+    def _plan_gtids(self) -> GtidChange | None:
+        """Return the change that turns GTIDs on where they are off, or None if the DBA has to act first."""
+        source, cluster = self._source, self._cluster
+        if not source.dialect.has_gtid_mode:
+            return GtidChange(source, (), None)
+        found = find_replicas(self._servers, self._request, cluster, self._open_server)
+        if self._no_answer and source.lacks_gtids:
+            found.obstacles.clear()  # without the cluster's answer, it would count as an unknown replica itself
+            found.obstacles.append(
+                f"the cluster reads from it, and could not be asked for its replicas ({self._no_answer}). Run "
+                f"`. {self._files.directory}/env`, or give --admin"
+            )
+        elif source.lacks_gtids and cluster is None and self._files.hosts:
+            self._observer.note("No node is running, so only the replicas that you name with --replica get GTIDs.")
+        gtids = GtidChange(source, [*self._candidates, *found.servers], None if cluster is None else cluster.view)
+        return gtids if gtids.plan(found.obstacles) else None
+
+    def _plan_semi_sync(self, reader: NodeAccount, admin: NodeAccount | None, *, is_new: bool) -> None:
+        source, user = self._source, None if is_new else reader.user
+        if admin is not None:
+            if not source.is_managed(admin.user):
+                foreign_semi_sync.refuse_takeover(source, self._candidates, user)
+        elif foreign_semi_sync.is_on(source):
+            has_others = foreign_semi_sync.is_served_by_others(source, user)
+            if has_others and is_new:  # the nodes may first connect while those replicas are away
+                self._files.change_source(lambda settings: settings.update(semi_sync=False))
+            self._observer.note(foreign_semi_sync.describe(source, self._files.config.source, has_others=has_others))
+
+    def _check_source(self, reader: NodeAccount) -> None:
+        """Run the nodes' checks with the DBA's account, so that a refusal comes before the first change."""
+        source = self._source
+        if not source.option_lines and "server_id" not in source.persist and reader.user not in source.readers():
+            with contextlib.closing(source.session.login.connect(source.address)) as connection:
+                check.check_source(connection, self._files.config.source)
+
+    def _plan_failover_off(self, admin: NodeAccount) -> None:
+        for server in self._servers:
+            path = self._files.directory / failover_off.file_name(server.address)
+            with naming(server.address):
+                if not path.exists() and not server.is_managed(admin.user):
+                    self._files.changes[path] = failover_off.script(server)
+
+    def _compare_session_defaults(self) -> None:
+        for server in self._candidates:
+            if names := differing_session_defaults(self._source.variables, server.variables):
+                self._observer.note_once(
+                    f"Warning: {server.address} differs from {self._source.address} in {', '.join(names)}, so "
+                    "applications would behave differently after a failover. Give both the same values."
+                )
+
+    def _describe_rewind(self, admin: NodeAccount) -> None:
+        if self._request.rejoin == "rewind":
+            self._observer.note_once(
+                f"With rejoin: rewind, {admin.user} may read, change and drop every table on these servers, also "
+                "outside the binlog. So can anyone who can read its password file on a node."
+            )
+
+    def _plan_settings(self, admin: NodeAccount | None, empty: Sequence[ServerPlan]) -> None:
+        config = self._files.config
+        clashing, uuids = {config.source.server_id, config.serve.server_id}, set()
+        for server in self._servers:
+            with naming(server.address):
+                server.plan_settings(None if admin is None else admin.user)
+            # A server that this run does not name may have the default id.
+            server.plan_server_id(
+                clashing | ({_DEFAULT_SERVER_ID} if server in empty else set()), self._taken | clashing
+            )
+            clashing.add(server.server_id)
+            if (uuid := server.identity.uuid) and uuid in uuids:
+                server.todo.append(
+                    "has another server's server_uuid: delete auto.cnf in its data directory, and restart it"
+                )
+            uuids.add(uuid)
+
+    def _plan_account_statements(
+        self, server: ServerPlan, reader: NodeAccount, admin: NodeAccount
+    ) -> dict[str, list[str]]:
+        with naming(server.address):
+            return plan_accounts(server, dict.fromkeys((reader, admin)), failover=True)
+
+    def _plan_keys(
+        self, files: ClusterFiles, keys: Mapping[Address, str], reader: NodeAccount, admin: NodeAccount | None
+    ) -> None:
+        """Add the keys, and then the manifests, whose Secret has a copy of them."""
+        configuration.plan_keys(files, keys, self._observer)
+        if self._request.kubernetes or kubernetes.has_manifests(files.directory):
+            kubernetes.add_manifests(files, self._request.kubernetes, reader, admin)
+
+    # Changes
+
+    def _write(self, files: ClusterFiles, write: Callable[[], None]) -> None:
+        if named := [path for path in files.changes if self._request.lists_candidates or path.name != CONFIGURATION]:
+            self._observer.step(f"Write {', '.join(map(str, named))}")
+        if files.changes:
+            self._source.session.perform(write, preview=lambda: None)  # the step has named the files
+
+    def _set_up_failover(self, server: ServerPlan, account_statements: dict[str, list[str]]) -> None:
+        for user, statements in account_statements.items():
+            self._observer.check_interrupt()
+            self._observer.step(f"Set up the account {user} on {server.address}")
+            run_while_read_only(server.session, *statements)
+        if not server.has_semi_sync:
+            self._observer.step(f"Install the semi-sync plugin on {server.address}")
+            server.install_semi_sync()
+        self._change_settings(server)
+
+    def _change_settings(self, server: ServerPlan) -> None:
+        if server.persist:
+            self._observer.step(f"Set {' and '.join(server.persist)} on {server.address}")
+            change(server.session, server.persist, persist=True)
+
+    def _switch_to_auto_position(self, *, has_gtids: bool) -> None:
+        for server in self._candidates:
+            if self._cluster is not None and (has_gtids or not server.lacks_gtids):
+                if auto_position.can_switch(server, self._cluster.view):
+                    with naming(server.address):
+                        auto_position.switch(server, self._cluster.view)
+            elif self._no_answer and any(not channel.by_gtid for channel in server.channels):
+                self._observer.note(
+                    f"Warning: {server.address} still replicates by position, because the cluster could not be asked "
+                    f"({self._no_answer})."
+                )
+
+    def _record_members(self, members: Members, account: SharedAccount, reader: NodeAccount) -> list[str]:
+        """Add the members' keys, which only a login with the new account shows. Return the work that is left."""
+        members.await_account(is_coming=account.is_logged)
+        files = ClusterFiles(self._files.directory)
+        self._plan_keys(files, members.keys, reader, None)
+        self._write(files, files.write)
+        needs_keys = configuration.pins_keys(files.config.source) and account.is_sent_by_key()
+        if needs_keys and self._source.provider is not None:
+            self._observer.note(
+                f"Warning: {self._source.provider} can move {self._source.address} to a server with another public "
+                "key, which the nodes would refuse. To verify its certificate instead, set source.tls.mode: "
+                "verify-identity and source.tls.ca, and remove source.public_key_file."
+            )
+        left = members.report(needs_keys=needs_keys)
+        members.warn_of_unlisted(files.config.source.endpoints)
+        return left
+
+    # Checks of the result
+
+    def _check_retention(self) -> None:
+        source = self._source
+        if "log_bin" in source.option_lines:
+            return
+        retention = read_binlog_retention(source.session)
+        fact = f"keeps its binlogs {retention.describe()}"
+        if retention.seconds == 0:
+            source.todo.append(f"{fact}, so even a short outage of the cluster can leave a gap. {retention.remedy}")
+            return
+        limit = "for that long at most" if retention.max_bytes or retention.expiry is not Expiry.NEVER else "until then"
+        text = f"{source.address} {fact}. The cluster may be away {limit}."
+        self._observer.note_once(f"Warning: {text} {retention.remedy}." if retention.remedy else text)
+
+    def _check(self, server: ServerPlan, reader: NodeAccount, admin: NodeAccount | None) -> None:
+        """Log in as the nodes will, and add what their checks find to the server's work."""
+        self._observer.step(f"Check {server.address} as the nodes will")
+        route = server.session.login.route
+        settings = self._files.config.source
+        # The checks would only repeat what is left to do.
+        gtid_mode = read_variable(server.session, "gtid_mode")  # this run may have changed it
+        lacks_gtids = admin is not None and gtid_mode not in (None, "ON")
+        is_pending = bool(server.option_lines) or lacks_gtids
+        with check.log_in(route(server.address), settings) as connection:
+            # A running cluster has passed these checks, and would take a second registration for another reader.
+            if server is self._source and not is_pending and reader.user not in server.readers():
+                for warning in check.check_source(connection, settings).warnings:
+                    self._observer.note(f"Warning: {warning}.")
+                if server.provider is not None and server.variables["binlog_format"] != "ROW":
+                    self._observer.note(row_format_advice(server.provider))
+        if admin is not None:
+            blockers = check.failover_blockers(route(server.address), settings)
+            if not is_pending:
+                server.todo += blockers

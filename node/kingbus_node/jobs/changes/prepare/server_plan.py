@@ -1,0 +1,166 @@
+"""The plan for one server: the settings that it lacks, and which of them can be changed while it runs."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from kingbus_node.dbserver import init_connect
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.access import Access, read_init_connect
+from kingbus_node.dbserver.facts.group import Group, read_group, read_members
+from kingbus_node.dbserver.facts.identity import STRIDE, ServerIdentity
+from kingbus_node.dbserver.facts.management import may_change_settings, read_provider
+from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
+from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_sessions
+from kingbus_node.dbserver.facts.variables import read_persisted, read_set_since_start, read_variables
+from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC_LIBRARY, SEMI_SYNC_PLUGIN
+from kingbus_node.jobs.copies.plugins import install_plugin
+
+_FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
+_NET_TIMEOUT: Final = 10
+"""Seconds of slave_net_timeout, for which a node that hangs can delay a failover of MariaDB."""
+_OPTION_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n", "\r": r"\r", "\t": r"\t"})
+
+
+class ServerPlan:
+    """The changes that the source or a candidate needs. Methods raise ServerError.
+
+    `variables`, `identity`, `access` and `channels` are the facts from before any change. `group`: the group that it is
+    in at present. `provider`: the managed service that runs it, if that is a known one.
+
+    `persist`: the settings to change now. `option_lines`: those that need my.cnf and a restart. `todo`: other work that
+    is left to the DBA, each to follow the server's name.
+    """
+
+    def __init__(self, session: DbaSession) -> None:
+        self.session, self.address, self.dialect = session, session.address, session.dialect
+        self.variables = read_variables(session)
+        self.identity = ServerIdentity.of(self.variables)
+        self.access = Access.of(self.dialect, self.variables)
+        self.channels = ReplicaChannel(session).others()
+        self.provider = read_provider(session)
+        self.group = _present_group(session)
+        self.can_persist = may_change_settings(session.grants, self.dialect) and session.can_persist
+        self.persist: dict[str, str] = {}
+        self.option_lines: dict[str, str] = {}
+        self.todo: list[str] = []
+
+    @property
+    def server_id(self) -> int:
+        """The id that it will have."""
+        return int({**self.variables, **self.persist, **self.option_lines}["server_id"])
+
+    @property
+    def lacks_gtids(self) -> bool:
+        return self.dialect.has_gtid_mode and self.variables["gtid_mode"] != "ON"
+
+    @property
+    def has_work(self) -> bool:
+        """Whether something is left to the DBA."""
+        return bool(self.option_lines or self.todo)
+
+    @property
+    def is_delayed(self) -> bool:
+        return any(channel.delay for channel in self.channels)
+
+    def readers(self) -> list[str]:
+        """Return the user of each connection that reads its binlog now."""
+        return [reader.user for reader in read_binlog_readers(self.session)]
+
+    def is_managed(self, admin: str) -> bool:
+        """Return whether failover has already changed its settings. `admin` is the account that manages servers."""
+        if self.dialect.has_offline_mode:  # a cluster persists it, and a DBA may have set it for other reasons
+            has_fence = "offline_mode" in read_persisted(self.session)
+        else:
+            has_fence = self.access.is_fenced
+        return has_fence or self._is_polled(admin)
+
+    def _is_polled(self, admin: str) -> bool:
+        return any(session.user == admin for session in read_sessions(self.session))
+
+    def replicates_from(self, source: ServerPlan) -> bool:
+        return [channel.source.name for channel in self.channels] == [source.identity.name]
+
+    def plan_settings(self, admin: str | None) -> None:
+        """Find the missing settings, except for GTIDs and the server_id, which depend on the other servers. `admin` is
+        the account that manages it, or None without failover.
+        """
+        for name in self.dialect.required_for_failover if admin else ("log_bin",):
+            if name != "gtid_mode" and self.variables.get(name) != "ON":
+                self.option_lines[name] = "binlog" if name == "log_bin" else "ON"
+        if "log_bin" in self.option_lines and self.variables["binlog_format"] != "ROW":
+            self.option_lines["binlog_format"] = "ROW"
+        if not admin:
+            return
+        if self.variables[FLUSH_AT_COMMIT] in LOSSY_FLUSH:
+            self._change(FLUSH_AT_COMMIT, "1")
+        if not self.dialect.has_set_persist:
+            self.option_lines |= self._failover_option_lines(admin)
+        elif not self.can_persist:
+            self.option_lines["persisted_globals_load"] = "ON"
+
+    def _failover_option_lines(self, admin: str) -> dict[str, str]:
+        """Return the lines that MariaDB's my.cnf may lack. A value from SET GLOBAL does not count: a restart would undo
+        it.
+        """
+        variables = self.variables
+        changed = read_set_since_start(self.session)
+        current = read_init_connect(self.session)
+        scheduler = variables["event_scheduler"] == "ON" or init_connect.wants_scheduler(current)
+        wanted = {
+            "server_id": variables["server_id"],
+            FLUSH_AT_COMMIT: self.option_lines.get(FLUSH_AT_COMMIT, variables[FLUSH_AT_COMMIT]),
+            "sync_binlog": "1",
+            "slave_net_timeout": str(min(_NET_TIMEOUT, int(variables["slave_net_timeout"]))),
+            # read_only does not stop an administrator's events, which would write before the cluster allows it.
+            "event_scheduler": "DISABLED" if variables["event_scheduler"] == "DISABLED" else "OFF",
+            "read_only": "ON",
+            "init_connect": init_connect.fenced(current, scheduler=scheduler),
+        }
+        actual = {**variables, "init_connect": wanted["init_connect"] if self.access.is_fenced else current}
+        if "init_connect" in changed and self._is_polled(admin):
+            # A cluster has unfenced it, which hides how it started. The cluster's status knows that.
+            actual |= {name: wanted[name] for name in ("event_scheduler", "read_only") if name in changed}
+            actual["init_connect"], changed = wanted["init_connect"], frozenset()
+        lines = {name: value for name, value in wanted.items() if actual[name] != value or name in changed}
+        if "event_scheduler" in lines and scheduler:  # only the fence tells the cluster to turn it on again
+            lines["init_connect"] = wanted["init_connect"]
+        return lines
+
+    def plan_server_id(self, clashing: Collection[int], taken: Collection[int]) -> None:
+        """Choose another id, which is not `taken`, if its own is one of the `clashing` ones."""
+        if self.server_id and self.server_id not in clashing:
+            return
+        # The next free number could be that of a replica that is stopped, or that reads from the cluster.
+        seed = self.identity.uuid or str(self.address)
+        start = _FIRST_ID + zlib.crc32(seed.encode()) % (STRIDE // 2)
+        self._change("server_id", str(next(number for number in range(start, STRIDE) if number not in taken)))
+
+    def _change(self, name: str, value: str) -> None:
+        (self.persist if self.can_persist else self.option_lines)[name] = value
+
+    @property
+    def has_semi_sync(self) -> bool:
+        return f"{SEMI_SYNC}enabled" in self.variables
+
+    def install_semi_sync(self) -> None:
+        install_plugin(self.session, SEMI_SYNC_PLUGIN, SEMI_SYNC_LIBRARY)
+        self.session.run(f"SET GLOBAL {SEMI_SYNC}enabled = OFF")  # an option with the prefix loose- may have set it
+
+
+def _present_group(session: DbaSession) -> Group | None:
+    group = read_group(session)
+    return group if group is not None and (group.is_online or read_members(session, group)) else None
+
+
+def option_file_lines(settings: Mapping[str, str]) -> list[str]:
+    """Return the settings as a group of my.cnf."""
+    return ["[mysqld]", *(f"{name} = {_option_value(value)}" for name, value in settings.items())]
+
+
+def _option_value(value: str) -> str:
+    return value if re.fullmatch(r"\w+", value) else f'"{value.translate(_OPTION_ESCAPES)}"'

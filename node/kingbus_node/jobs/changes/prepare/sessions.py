@@ -1,0 +1,106 @@
+"""Logs in to the source and the candidates, and refuses failover where a provider or a group has its own."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.facts.group import read_group
+from kingbus_node.dbserver.facts.management import read_management
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.util.addresses import Address
+
+_LOCK: Final = "kingbus_prepare"
+_NO_USER_LOCKS: Final = (ER.NOT_SUPPORTED_YET, ER.UNKNOWN_ERROR)  # some Galera releases, and PXC's strict mode
+_WITHOUT_FAILOVER: Final = "leave out --candidate and --failover, and source.failover in kingbus.yaml"
+
+
+@contextlib.contextmanager
+def naming(address: Address) -> Iterator[None]:
+    """Name the server in its errors."""
+    try:
+        yield
+    except ServerError as error:
+        raise OperationError(f"{address}: {error}") from error
+
+
+@contextlib.contextmanager
+def open_servers(
+    addresses: Sequence[Address],
+    login: Login,
+    observer: Observer,
+    *,
+    failover: bool,
+    logins: Mapping[Address, Login] | None = None,
+) -> Iterator[list[ServerPlan]]:
+    """Yield an empty plan for each server, which no other Kingbus command works on. `logins` replace `login` for
+    some servers. Raises OperationError.
+    """
+    with contextlib.ExitStack() as stack:
+        servers, mark = [], f"{_LOCK}_{secrets.token_hex(8)}"
+        for address in addresses:
+            with naming(address):
+                with first_login():
+                    session = stack.enter_context(
+                        contextlib.closing(
+                            _log_in((logins or {}).get(address, login), address, observer, failover=failover)
+                        )
+                    )
+                _lock(session, mark)
+                server = ServerPlan(session)
+            if failover and server.group is not None:
+                raise OperationError(
+                    f"{address} is a member of {server.group.kind}, which chooses its primary itself, so Kingbus must "
+                    f"not. Nothing was changed. The cluster follows a group without failover: {_WITHOUT_FAILOVER}",
+                    Reason.IN_USE,
+                )
+            servers.append(server)
+        yield servers
+
+
+def open_replica(address: Address, login: Login, observer: Observer, stack: contextlib.ExitStack) -> ServerPlan:
+    """Return an empty plan for a server whose settings are to change. `stack` closes it. Raises OperationError."""
+    with naming(address):
+        with first_login():
+            session = stack.enter_context(contextlib.closing(DbaSession(login, address, observer, job=Job.PREPARE)))
+        return ServerPlan(session)
+
+
+def _log_in(login: Login, address: Address, observer: Observer, *, failover: bool) -> DbaSession:
+    try:
+        return DbaSession(login, address, observer, job=Job.PREPARE if failover else Job.ATTACH)
+    except OperationError as error:
+        if not failover or error.reason is not Reason.PRIVILEGES:
+            raise
+        with contextlib.closing(login.connect(address)) as connection:
+            management = read_management(connection)
+        if management.may_manage:
+            raise
+        problem = f"failover changes a server's settings and replication, which {login.user} may not do on {address}"
+        if management.provider is None:
+            remedy = f"On a managed service no account may, so {_WITHOUT_FAILOVER}. On your own server: {error}"
+        else:
+            remedy = f"{management.provider} allows that to no account, and fails over by itself: {_WITHOUT_FAILOVER}"
+        raise OperationError(f"{problem}. Nothing was changed. {remedy}", Reason.PRIVILEGES) from error
+
+
+def _lock(session: DbaSession, mark: str) -> None:
+    try:
+        is_new = session.value(f"SELECT GET_LOCK('{mark}', 0)") == "1"
+    except QueryError as error:
+        if error.code in _NO_USER_LOCKS and read_group(session) is not None:
+            return  # a group has no candidates, and no other Kingbus command changes its members
+        raise
+    if not is_new:
+        raise OperationError(f"{session.address} is a server that was already named. Name each once", Reason.IN_USE)
+    session.lock(name=_LOCK)

@@ -1,0 +1,202 @@
+"""The users in a cluster's directory, and their password files. Changes go into `ClusterFiles`, and wait there."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from kingbus_node.binlog.filtering.tables import TableFilter
+from kingbus_node.config.loader import leaves
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, ClusterFiles
+from kingbus_node.serve.sql.privileges import Privilege, Privileges
+from kingbus_node.serve.users import User, UsersError, load_users, plaintext_password
+from kingbus_node.util.rotating import companions
+from kingbus_node.util.text_files import decode_password, decode_text
+from kingbus_node.util.yaml_text import parse_yaml
+
+Entry = dict[str, Any]
+"""An item of the list of users, with the keys that `serve.users` describes."""
+
+READER_PRIVILEGES: Final = frozenset((Privilege.REPLICATION_SLAVE, Privilege.REPLICATION_CLIENT))
+_MADE: Final = ".query.password"
+"""The end of the file with the password of an account that ``users add`` has made. No other account is changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class UserOptions:
+    """The keys of a user that ``users add`` sets. `query_as` is the name of the account on the source."""
+
+    privileges: Privileges = READER_PRIVILEGES
+    require_tls: bool = False
+    uncompress_events: bool = False
+    tables: TableFilter | None = None
+    query_as: str | None = None
+
+    @classmethod
+    def of(cls, user: User) -> UserOptions:
+        tables = user.tables and TableFilter(
+            tuple(user.tables.include), tuple(user.tables.exclude), views_and_triggers=user.tables.views_and_triggers
+        )
+        account = user.query_as.user if user.query_as else None
+        return cls(user.privileges, user.require_tls, user.uncompress_events, tables, account)
+
+    @property
+    def can_replicate_all(self) -> bool:
+        """Whether a replica with this user gets the binlog as it is, as a candidate must."""
+        return Privilege.REPLICATION_SLAVE in self.privileges and self.tables is None and not self.uncompress_events
+
+    def differences(self, other: UserOptions) -> list[str]:
+        """Return the keys whose values differ. The order of patterns does not count."""
+        keys = [key for key in self.__slots__ if key != "tables" and getattr(self, key) != getattr(other, key)]
+        switches = {tables.views_and_triggers for tables in (self.tables, other.tables) if tables}
+        return keys if same_tables(self.tables, other.tables) and len(switches) < 2 else [*keys, "tables"]
+
+
+def same_tables(first: TableFilter | None, second: TableFilter | None) -> bool:
+    if first is None or second is None:
+        return first is second
+    return (set(first.include), set(first.exclude)) == (set(second.include), set(second.exclude))
+
+
+def privilege_names(privileges: Privileges) -> list[str]:
+    return ["ALL"] if privileges == set(Privilege) else [str(one) for one in Privilege if one in privileges]
+
+
+class ClusterUsers:
+    """The users as they are on disk. Methods raise OperationError, ConfigError and OSError."""
+
+    def __init__(self, files: ClusterFiles) -> None:
+        if not files.exists:
+            raise OperationError(
+                f"{files.directory} has no {CONFIGURATION}. Give --to the directory that `kingbus source prepare` or "
+                "`kingbus setup` has written"
+            )
+        self.files = files
+        self._root = files.config.serve.users_file
+        stored = files.shown(self._root)
+        self.is_directory = stored.is_dir()
+        self._list = self._root / USERS if self.is_directory else self._root
+        try:
+            self.users, _ = load_users(stored)
+        except UsersError as error:
+            raise OperationError(str(error)) from error
+        listed = parse_yaml(decode_text(files.read(self._list) or b"")).value
+        self._entries: dict[str, Entry] = {one["user"]: one for one in listed} if isinstance(listed, list) else {}
+
+    @property
+    def shown(self) -> Path:
+        """The list of users, as the user would type it."""
+        return self.files.shown(self._list)
+
+    def password(self, name: str) -> bytes | None:
+        """Return a user's password, or None if there is only a hash."""
+        password = plaintext_password(self.files.shown(self._root), name)
+        return None if password is None else password.encode()
+
+    def password_file(self, name: str) -> Path | None:
+        """Return the file with an existing user's password, unless the list has that itself."""
+        return self._file_of(self._entries[name]) if name in self._entries else self._root / name
+
+    def store_password(self, name: str, password: bytes) -> Path:
+        """Put a password into a file that has no other use and no other content, and return that."""
+        taken = self._needed_files()
+        stems = itertools.chain([name], (f"{name}.{number}" for number in itertools.count(2)))
+        files = (self._beside(f"{stem}.password") for stem in stems)
+        unused = (file for file in files if self.files.shown(file) not in taken and not file.name.endswith(_MADE))
+        file = next(file for file in unused if self._read_password(file) in (None, password))
+        self.files.set(file, password)
+        return file
+
+    def made_file(self, account: str) -> Path:
+        """Return the file that has an account's password if ``users add`` has made that account."""
+        return self._beside(f"{account}{_MADE}")
+
+    def made_password(self, account: str) -> bytes | None:
+        return self._read_password(self.made_file(account))
+
+    def _read_password(self, file: Path) -> bytes | None:
+        content = self.files.read(file)
+        return None if content is None else decode_password(content)
+
+    def sharing(self, account: str, but: str = "") -> list[User]:
+        """Return the users whose queries run under an account."""
+        return [one for one in self.users.values() if one.user != but and one.query_as and one.query_as.user == account]
+
+    def query_credentials(self, name: str) -> Entry:
+        """Return the value of a user's `query_as`."""
+        return dict(self._entries[name]["query_as"])
+
+    def credentials(self, user: str, file: Path) -> Entry:
+        return {"user": user, "password_file": str(file.relative_to(self._list.parent))}
+
+    def put(self, credentials: Entry, options: UserOptions, query_as: Entry | None) -> None:
+        """Add a user, or change those of its keys that differ. An existing item keeps its own `credentials`."""
+        name = credentials["user"]
+        keys = options.differences(UserOptions.of(self.users[name])) if name in self._entries else options.__slots__
+
+        def edit(entries: list[Entry]) -> None:
+            number = next((place for place, one in enumerate(entries) if one["user"] == name), len(entries))
+            is_listed = number < len(entries)  # one host's copy may lack the user
+            entry = entries[number] if is_listed else credentials
+            values = {
+                "privileges": privilege_names(options.privileges),
+                "require_tls": options.require_tls or None,
+                "uncompress_events": options.uncompress_events or None,
+                "tables": options.tables and _tables_value(options.tables, entry.get("tables", {})),
+                "query_as": query_as,
+            }
+            entry = entry | {key: value for key, value in values.items() if key in keys or not is_listed}
+            entries[number : number + 1] = [{key: value for key, value in entry.items() if value is not None}]
+
+        self.files.change_yaml(self._list, edit)
+
+    def delete_passwords(self, name: str, earlier: Iterable[Path]) -> list[Path]:
+        """Delete a user's password files, if they are in the directory and nothing else names them.
+
+        Return its files, for the `earlier` of a later call, when the list may no longer name them.
+        """
+        entry = self._entries.pop(name, {})
+        own = {self._file_of(entry), self._file_of(entry.get("query_as", {})), *earlier}
+        if self.is_directory and Path(name).name == name != USERS:  # this file alone makes a user, without any options
+            own.add(self._root / name)
+        files = sorted(filter(None, own))
+        for file in files:
+            self.delete_if_unused(file)
+        return files
+
+    def unlist(self, name: str) -> None:
+        def edit(entries: list[Entry]) -> None:
+            entries[:] = [one for one in entries if one["user"] != name]
+
+        self.files.change_yaml(self._list, edit)
+
+    def delete_if_unused(self, file: Path) -> None:
+        stored = self.files.shown(file)
+        is_inside = stored.resolve().is_relative_to(self.files.directory.resolve())
+        if is_inside and stored not in self._needed_files():
+            for path in (file, *companions(file)):
+                self.files.delete(path)
+
+    def _beside(self, name: str) -> Path:
+        return self._list.parent / (f".{name}" if self.is_directory else name)  # any other file there is a user
+
+    def _file_of(self, part: Entry) -> Path | None:
+        return self._list.parent / part["password_file"] if part.get("password_file") else None
+
+    def _needed_files(self) -> set[Path]:
+        """Return the files that the configuration or a user names, as `ClusterFiles.shown` has them."""
+        parts = (part for entry in self._entries.values() for part in (entry, entry.get("query_as", {})))
+        paths = (*map(self._file_of, parts), *(value for _, value in leaves(self.files.config)))
+        return {self.files.shown(path) for path in paths if isinstance(path, Path)}
+
+
+def _tables_value(tables: TableFilter, old: Entry) -> Entry:
+    """Return the value of `tables`, with the keys of the `old` one for which the command has no option."""
+    value: Entry = {"include": list(tables.include)}
+    value |= {"exclude": list(tables.exclude)} if tables.exclude else {}
+    value |= {} if tables.views_and_triggers else {"views_and_triggers": False}
+    return value | {key: old[key] for key in ("trust_statements", "skip_gtids") if key in old}

@@ -1,0 +1,128 @@
+"""A user's `query_as`: whose account it is, where its password is kept, and what may therefore be done to it.
+
+An account is changed or dropped only if ``users add`` has recorded a password for it, which it still accepts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kingbus_node.binlog.filtering.tables import TableFilter
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.jobs.changes.prepare.accounts import generate_password
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.changes.users.entries import ClusterUsers, Entry, same_tables
+from kingbus_node.jobs.changes.users.source_account import SourceAccount, account_hosts
+from kingbus_node.jobs.cluster_files.files import NodeAccount, write_private
+from kingbus_node.util.addresses import Address
+
+
+class QueryAs:
+    """The `account` of the user `name`. Methods raise OperationError, ServerError and OSError."""
+
+    def __init__(
+        self, users: ClusterUsers, name: str, account: str, source: ServerPlan, candidates: Sequence[Address]
+    ) -> None:
+        self._users, self._name, self._account = users, name, account
+        self._source, self._session, self._candidates = source, source.session, candidates
+        self._file, self._recorded = users.made_file(account), users.made_password(account)
+        self._exists = bool(account_hosts(self._session, account))
+        self._planned: tuple[SourceAccount, bytes] | None = None
+        self._gaps: Sequence[str] = ()
+
+    def _at_source(self, password: bytes) -> SourceAccount:
+        account = NodeAccount(self._account, password, self._users.files.shown(self._file), self._recorded is None)
+        return SourceAccount(self._source, account, self._candidates)
+
+    def plan(self, tables: TableFilter | None, given: bytes | None) -> Entry:
+        """Check everything, and return the value of `query_as`. `given` is the account's password, if it was named."""
+        users, account = self._users, self._account
+        holders = users.sharing(account)
+        if known := next((one for one in holders if one.user == self._name), holders[0] if holders else None):
+            assert known.query_as is not None
+            password = known.query_as.password
+            if given not in (None, password):
+                raise self._refusal(f"has another password in {users.shown}", "Leave out --query-as-password-file")
+            is_made = password == self._recorded
+        elif self._exists:
+            if (password := given or self._recorded or b"") == b"":
+                raise self._refusal(
+                    f"already exists on {self._source.address}",
+                    "Choose another name, or to use the account as it is, add --query-as-password-file",
+                )
+            is_made = password == self._recorded
+        else:
+            password, is_made = given or self._recorded or generate_password([self._source.variables]), True
+
+        if is_made:
+            self._plan_own(password, tables)
+        else:
+            self._check(self._at_source(password).find_leak(tables))
+        if known:
+            return users.query_credentials(known.user)
+        if not is_made:
+            return users.credentials(account, users.store_password(f"{account}.at-source", password))
+        users.files.set(self._file, password)
+        return users.credentials(account, self._file)
+
+    def _plan_own(self, password: bytes, tables: TableFilter | None) -> None:
+        others = self._users.sharing(self._account, but=self._name)
+        if other := next((one.user for one in others if not same_tables(one.tables, tables)), None):
+            raise self._refusal(f"has the grants for {other}, whose filter differs", "Choose another name")
+        at_source = self._at_source(password)
+        if self._exists and not at_source.is_ours():
+            raise self._refusal(
+                f"on {self._source.address} does not accept the password in {self._users.files.shown(self._file)}",
+                "Put its password there, or choose another name",
+            )
+        self._gaps = at_source.plan(tables)
+        self._planned = at_source, password
+
+    def _check(self, leak: str | None) -> None:
+        if leak:
+            raise OperationError(f"{self._name} must not query as {self._account}: {leak}", Reason.ACCOUNT)
+
+    def _refusal(self, problem: str, remedy: str) -> OperationError:
+        return OperationError(f"the account {self._account} {problem}. Nothing was changed. {remedy}", Reason.ACCOUNT)
+
+    def set_up(self, tables: TableFilter | None) -> None:
+        """Carry out the `plan`, and check the result. A new account that can read too much is dropped again."""
+        if self._planned is None:
+            return
+        at_source, password = self._planned
+        file = self._users.files.shown(self._file)
+        if password != self._recorded:  # the record comes first, or a kill would leave an account that is not ours
+            self._session.perform(lambda: write_private(file, password), preview=lambda: None)
+        try:
+            at_source.create()
+        except (QueryError, Refused):  # such as a password that the server's policy refuses
+            self._take_back(at_source)
+            raise
+        if leak := self._session.after_changes(lambda: at_source.find_leak(tables)):
+            self._take_back(at_source)
+        self._check(leak)
+        if self._gaps:
+            gaps = ", and ".join(self._gaps)
+            self._session.observer.note(f"The grants leave out {gaps}. For a new table, run this command again.")
+
+    def _take_back(self, at_source: SourceAccount) -> None:
+        if self._recorded is None:
+            if at_source.is_ours():
+                at_source.drop()
+            self._users.files.shown(self._file).unlink()
+
+    def drop(self) -> None:
+        """Drop the account that ``users add`` has made, unless another one has taken its place."""
+        assert self._recorded is not None
+        at_source = self._at_source(self._recorded)
+        if not self._exists:
+            pass  # an interrupted run has dropped it
+        elif at_source.is_ours():
+            at_source.drop()
+        else:
+            self._session.observer.note(
+                f"Warning: the account {self._account} stays on {self._source.address}, because it no longer has the "
+                "password that `kingbus users add` gave it. Drop it yourself if nothing needs it."
+            )
+        self._users.delete_if_unused(self._file)

@@ -1,0 +1,210 @@
+"""Makes a server a read-only replica of the cluster, and waits until it has caught up."""
+
+from __future__ import annotations
+
+import contextlib
+import zlib
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.binlog.position import FilePosition, Position
+from kingbus_node.config.schema import SourceTls
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import change, missing_options
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, LOGIN_ERRORS, ChannelStatus, supported_options
+from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.follow import Follower
+
+_NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
+_NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
+_CONNECT_TIMEOUT: Final = 30.0  # long enough to get past two nodes that hang
+_CRASH_SAFE: Final = {"relay_log_recovery": "ON", "relay_log_info_repository": "TABLE"}
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationAccount:
+    """An account of the cluster. `ca` is a file on the replica's host, with which it verifies the nodes."""
+
+    user: str
+    password: str = field(repr=False)
+    ca: str = ""
+
+
+def check_account(session: DbaSession, cluster: ClusterView, account: ReplicationAccount) -> None:
+    """Raise OperationError if the server could not replicate with the account. Only note it if this machine cannot
+    tell.
+    """
+    if not cluster.nodes:
+        raise OperationError("the nodes do not know their addresses. Give --node, or set serve.advertise")
+    if account.user in cluster.filtered_users:
+        raise OperationError(
+            f"{account.user} has a table filter, so {session.address} would get a copy of the hidden tables that then "
+            "goes out of date. Give a --user without a filter, or see docs/reference/filters.md#a-filtered-replica",
+            Reason.FILTERED,
+        )
+    if len(account.password.encode()) > (limit := session.dialect.max_channel_password):
+        raise OperationError(
+            f"{session.address} cannot replicate with a password of over {limit} bytes. Give {account.user} a shorter "
+            "one",
+            Reason.PRIVILEGES,
+        )
+    if not session.has_tls:
+        lacks = f"{session.address} lacks TLS 1.2"
+        if account.ca:
+            raise OperationError(f"{lacks}, so it cannot verify the nodes. Leave out --node-ca", Reason.SETTINGS)
+        session.observer.note(f"{lacks}, so it will replicate without encryption.")
+    problem = f"this machine lacks {account.ca}"
+    if not account.ca or Path(account.ca).is_file():
+        tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()
+        login = Login(account.user, account.password.encode(), tls, origin="check --user and --password-file")
+        for node in cluster.nodes:
+            try:
+                with contextlib.closing(login.connect(node)) as connection:
+                    granted = read_grants(connection).global_privileges
+            except Refused as error:
+                raise OperationError(str(error), Reason.PRIVILEGES) from error
+            except Disconnected as error:
+                problem = str(error)
+                continue
+            if "REPLICATION SLAVE" not in granted:
+                raise OperationError(f"{account.user} may not replicate from the cluster", Reason.PRIVILEGES)
+            return
+    session.observer.note(f"The account {account.user} cannot be checked in advance: {problem}.")
+
+
+def replicates_from(session: DbaSession, cluster: ClusterView) -> bool:
+    """Return whether the server's default channel runs, and reads from the cluster."""
+    status = ReplicaChannel(session, default=True).status()
+    if status is None or not (status.receiving and status.applying):
+        return False
+    return status.source.name == cluster.name_for(session.dialect)
+
+
+def attach(
+    session: DbaSession, cluster: ClusterView, account: ReplicationAccount, at: FilePosition | None = None
+) -> None:
+    """Point the server's default channel at the cluster, by GTID or else `at` a position, and start it. Leave the
+    server read-only.
+    """
+    channel, variables = ReplicaChannel(session, default=True), session.variables()
+    has_list = session.dialect.has_source_list and at is None  # a list needs GTIDs
+    nodes = cluster.nodes if has_list else cluster.nodes[:1]
+    session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")
+    channel.stop()
+    stop_writes(session)
+    timeout = min(_NET_TIMEOUT, int(variables["replica_net_timeout"]))
+    change(session, {"replica_net_timeout": str(timeout)}, persist=True)
+    options: dict[str, str | float] = {"SSL": int(session.has_tls), "CONNECT_RETRY": 1, "HEARTBEAT_PERIOD": timeout / 2}
+    if account.ca:
+        options |= {"SSL_CA": account.ca, "SSL_VERIFY_SERVER_CERT": 1}
+    # With a list, the count is that of the attempts before the next node.
+    options |= supported_options(session.dialect, {"RETRY_COUNT": 1 if len(nodes) > 1 else ENDLESS_RETRIES})
+    if has_list:
+        options["CONNECTION_AUTO_FAILOVER"] = int(len(nodes) > 1)
+        add = "SELECT asynchronous_connection_failover_add_source('', {}, {}, '', 50)"
+        listed = [add.format(quote(node.host), node.port) for node in nodes] if len(nodes) > 1 else []
+        session.run(f"DELETE FROM {_NODE_LIST} WHERE Channel_name = ''", *listed)
+    first = nodes[zlib.crc32(str(session.address).encode()) % len(nodes)]  # spreads the replicas over the nodes
+    channel.point_at(first, account.user, account.password, options, at=at)
+    _ignore_provider_tables(session, channel)
+    channel.start()
+    make_read_only(session)
+    if at is not None and (missing := missing_options(variables, _CRASH_SAFE)):
+        session.observer.note(
+            f"{session.address} replicates by position. To survive a crash, it needs {missing} in my.cnf."
+        )
+    if not has_list and len(cluster.nodes) > 1:
+        session.observer.note(
+            f"{session.address} cannot keep a list of nodes. Unless it is a failover candidate, which Kingbus moves, "
+            "let it read through a load balancer: see docs/tasks/keep-replicas-connected.md."
+        )
+
+
+def _ignore_provider_tables(session: DbaSession, channel: ReplicaChannel) -> None:
+    """Keep the changes of those tables of a provider from stopping the channel, of which the copy has no exact
+    rows.
+    """
+    managed = session.after_changes(lambda: ManagedCopy.read(session))
+    if managed is not None and managed.ignored:
+        channel.ignore_provider_tables(managed.ignored)
+        lines = " and ".join(f"replicate_wild_ignore_table = {pattern}" for pattern in sorted(managed.ignored))
+        session.observer.note(
+            f"To leave out the same tables after a restart, {session.address} needs {lines} in my.cnf."
+        )
+
+
+def stop_writes(session: DbaSession) -> None:
+    """Keep out the writes of clients and of scheduled events, but admit this session's. A source's semi-sync is turned
+    off, since the applier would wait for an acknowledgement.
+    """
+    # First, because without super_read_only a scheduler that is ON runs again.
+    scheduler = {"event_scheduler": "OFF"} if session.variables().get("event_scheduler") == "ON" else {}
+    change(session, scheduler | {"rpl_semi_sync_source_enabled": "OFF", "read_only": "ON", "super_read_only": "OFF"})
+
+
+def make_read_only(session: DbaSession) -> None:
+    """Keep out all writes, on MySQL also an administrator's, and also after a restart where the server can."""
+    if session.dialect.has_super_read_only:
+        session.run(f"SET {'PERSIST' if session.can_persist else 'GLOBAL'} super_read_only = 'ON'")
+        session.assume({"super_read_only": "ON"})
+
+
+def catch_up(session: DbaSession, cluster: ClusterView) -> None:
+    """Wait until the server is connected, and has applied what the cluster has now. Raises OperationError at any error
+    of replication, and if the server then has an errant transaction.
+    """
+    session.observer.step(f"Wait until {session.address} has caught up")
+    session.after_changes(lambda: _await_cluster(session, cluster))
+
+
+def await_position(session: DbaSession, goal: Position) -> None:
+    """Wait until the default channel is connected, and has applied `goal`. Raises OperationError at any error."""
+    _CatchUp(session, goal).run()
+
+
+def _await_cluster(session: DbaSession, cluster: ClusterView) -> None:
+    cluster.refresh()
+    await_position(session, cluster.goal(read_position(session)))
+    if errant := cluster.errant_gtids(session, read_position(session)):
+        raise OperationError(
+            f"{session.address} has the errant transactions {errant}: a client has written to it. Keep all clients "
+            "away, and fill it again",
+            Reason.POSITION,
+        )
+
+
+class _CatchUp(Follower):
+    def __init__(self, session: DbaSession, goal: Position) -> None:
+        super().__init__(session, ReplicaChannel(session, default=True))
+        self._goal = goal
+        self._total = 0 if isinstance(goal, FilePosition) else goal.count_beyond(read_position(session))
+
+    def run(self) -> None:
+        self.wait(self._goal, connected=True)
+
+    def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
+        code, error = status.receiver_error
+        if code in LOGIN_ERRORS or idle > _CONNECT_TIMEOUT:
+            cause = f"{error.rstrip('. ')} (error {code})" if code else "no answer"
+            raise OperationError(
+                f"{self._session.address} cannot connect to the cluster: {cause}. Check the account, or name an "
+                "address that it can reach with --node, and run this again",
+                Reason.REPLICATION,
+            )
+
+    def _report(self, status: ChannelStatus, position: Position) -> None:
+        if isinstance(position, FilePosition) or isinstance(self._goal, FilePosition):
+            file, offset = status.applied
+            self._session.observer.progress(f"Catching up, in {file}", offset, 0)
+        elif self._total:
+            done = self._total - self._goal.count_beyond(position)
+            self._session.observer.progress("Catching up", done, self._total, "transactions")

@@ -1,0 +1,141 @@
+"""A running cluster as a new replica needs to know it: its addresses, its GTIDs, and the ids that are taken."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.archive.positions import Anchor, has_position
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
+from kingbus_node.cluster.filtered_replicas import Filtered, find_filtered
+from kingbus_node.dbserver.comparison.compare import compare, has_reached
+from kingbus_node.dbserver.dba.channel import channel_users
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import Settings
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.jobs.copies.cluster_binlogs import ClusterBinlogs
+from kingbus_node.jobs.copies.follow import position_goal
+from kingbus_node.source.abandoned import with_abandoned
+from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.store.state import LogState, accepted_purged
+from kingbus_node.util.addresses import Address
+
+_ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
+_POLL_INTERVAL: Final = 0.2
+
+
+@dataclass(slots=True)
+class ClusterView:
+    """A cluster that has binlogs. `state` is that of its log, as `read_state` last returned it."""
+
+    nodes: Sequence[Address]  # where replicas connect; those that are up come first
+    source: Address
+    server_id: int  # as replicas see it
+    reader_id: int  # as the source sees it
+    replicas: Mapping[str, int]  # the server_id of each connected replica, by its server_uuid or else its ID
+    has_failover: bool
+    state: LogState
+    read_state: Callable[[], LogState]
+    filtered_users: Collection[str]
+    forget_filtered: Callable[[str], None]  # tells the cluster that a filtered replica's data has been replaced
+    read_created: Callable[[FilePosition], int | None]  # `Anchor.created`; None if no dump can start at the position
+    binlogs: ClusterBinlogs
+
+    @property
+    def executed(self) -> ExecutedSet:
+        assert self.state.executed is not None
+        return self.state.executed
+
+    @property
+    def flavor(self) -> Flavor:
+        return self.executed.flavor
+
+    @property
+    def by_position(self) -> bool:
+        return self.state.metadata.by_position
+
+    def name_for(self, replica: Dialect) -> str:
+        """Return the `ServerIdentity.name` under which a replica knows the cluster."""
+        return self.state.metadata.cluster_uuid if replica.has_server_uuid else str(self.server_id)
+
+    @property
+    def source_identity(self) -> ServerIdentity:
+        source = self.state.metadata.source
+        return ServerIdentity(source.server_id, source.server_uuid.lower())
+
+    def refresh(self) -> None:
+        self.state = self.read_state()
+
+    def find_filtered(self, session: DbaSession) -> Filtered | None:
+        """Return why a server is a filtered replica, or None. Raises ServerError."""
+        self.refresh()
+        users = channel_users(session, self.name_for(session.dialect))
+        return find_filtered(self.state.metadata, read_identity(session).key, users, self.filtered_users)
+
+    def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
+        """Return those of a server's GTIDs that the log lacks, after giving them time to arrive."""
+        deadline = time.monotonic() + _ARRIVAL_WAIT
+        self.refresh()
+        while (beyond := compare(gtids, self.state).errant()) and time.monotonic() < deadline:
+            wait(_POLL_INTERVAL)
+            self.refresh()
+        return beyond
+
+    def errant_gtids(self, session: DbaSession, position: ExecutedSet) -> ExecutedSet:
+        """Return the transactions of a server at `position` that the log lacks. Raises ServerError."""
+        # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
+        written = read_gtids(session).executed if session.dialect.has_separate_position else None
+        errant = self.lacks(position, session.tick)
+        return self.lacks(written, session.tick) if written and not errant else errant
+
+    def has_anchor(self, anchor: Anchor, wait: Callable[[float], None]) -> bool:
+        """Return whether the nodes serve an anchor's position, and in its history, after giving it time to arrive."""
+        deadline = time.monotonic() + _ARRIVAL_WAIT
+        self.refresh()
+        while not has_position(self.state, anchor.position) and time.monotonic() < deadline:
+            wait(_POLL_INTERVAL)
+            self.refresh()
+        return self.read_created(anchor.position) == anchor.created
+
+    def goal(self, position: ExecutedSet) -> Position:
+        """Return the position at which a server that has the GTIDs `position` has caught up."""
+        return position_goal(self.state) if self.by_position else self.required(self.executed, position)
+
+    def gtid_settings(self, position: ExecutedSet, at: FilePosition | None) -> Settings:
+        """Return the settings with which a copy can follow the source. It has the GTIDs `position`, and starts `at`."""
+        if at is None:
+            return {"enforce_gtid_consistency": "ON", "gtid_mode": GTIDS_ON}
+        mode, source = self.state.metadata.gtid_mode, stored_variables(self.state.metadata)
+        if mode == GTIDS_ON:  # its next transactions may still be from before the change
+            mode = "ON_PERMISSIVE"
+        elif mode == "OFF" and not has_reached(position, self.executed):
+            mode = "OFF_PERMISSIVE"
+        enforces = source is not None and source.global_values.get("enforce_gtid_consistency") in ("ON", True)
+        return {"enforce_gtid_consistency": "ON" if enforces else "OFF", "gtid_mode": mode}
+
+    def can_continue(self, position: ExecutedSet, at: FilePosition | None = None) -> bool:
+        """Return whether the nodes still have every transaction that a server with the GTIDs `position` lacks. It
+        starts `at` a file and position, or else after those.
+        """
+        if self.state.metadata.may_lack_anonymous(position) if at is None else self.read_created(at) is None:
+            return False
+        position = with_abandoned(position, self.state)
+        gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
+        if self.state.unlogged:
+            gone.append(self.state.unlogged.beyond(self.executed))
+        return all(has_reached(position, self.required(gtids, position)) for gtids in gone if gtids)
+
+    def required(self, gtids: ExecutedSet, position: ExecutedSet) -> ExecutedSet:
+        """Return `gtids` without the MariaDB domains that neither the source nor a server at `position` names."""
+        forgotten = self.state.metadata.forgotten_domains
+        if not forgotten or not isinstance(gtids, MariadbState):
+            return gtids
+        known = MariadbState.expect(position).position()
+        return MariadbState(gtid for gtid in gtids if str(gtid.domain) not in forgotten or gtid.domain in known)

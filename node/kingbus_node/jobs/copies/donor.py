@@ -1,0 +1,116 @@
+"""Checks the server from which a new replica is copied, and streams its dump."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.archive.positions import Anchor
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.jobs.copies.accounts import check_series
+from kingbus_node.jobs.copies.attach import replicates_from
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.dump import Dump
+from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
+from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.jobs.copies.history import History, check_history, describe_unproven
+from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
+
+_CHUNK: Final = 1 << 20
+
+
+def check_donor(
+    donor: DbaSession, recipient: DbaSession, cluster: ClusterView
+) -> tuple[ExecutedSet, FilePosition | None]:
+    """Return the donor's GTIDs, and its position if those will not do. Raises OperationError unless it has exactly a
+    part of the cluster's history.
+    """
+    name, earlier = donor.address, cluster.state
+    if donor.dialect.flavor is not cluster.flavor:
+        raise OperationError(f"{name} runs {donor.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+    check_series(recipient, f"a copy of {name}", donor.dialect.version, Reason.SETTINGS)
+    check_copyable(donor, name, by_position=earlier.metadata.by_position)
+    identity = read_identity(donor)
+    if identity.name == read_identity(recipient).name:
+        raise OperationError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
+    if command := unfinished_command(donor):
+        raise OperationError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
+    if filtered := cluster.find_filtered(donor):
+        raise OperationError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
+    gtids = read_data_position(donor)
+    if earlier.metadata.by_position:
+        refuse_unless_source(name, identity, earlier)
+        anchor = read_anchor(donor.login, name, read_binlog_end(donor), earlier)
+        return gtids, _await_anchor(donor, cluster, anchor)
+    if beyond := cluster.errant_gtids(donor, gtids):
+        raise OperationError(
+            f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
+            "cluster. Use another server, or if this is the source, wait until the cluster has caught up",
+            Reason.POSITION,
+        )
+    if cluster.executed and not gtids:
+        raise OperationError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
+    is_source = identity.name == cluster.source_identity.name
+    if not (gtids or is_source or replicates_from(donor, cluster)):
+        # The source's data can be older than its first GTID, so an empty server has the same GTIDs as a copy.
+        raise OperationError(
+            f"{name} has no GTIDs and is not a replica of the cluster, so it may lack the source's data. Use --from "
+            f"{cluster.source}",
+            Reason.POSITION,
+        )
+    if not cluster.can_continue(gtids):
+        raise OperationError(
+            f"{name} is so far behind that the cluster has purged the binlogs that it lacks. Use another server",
+            Reason.POSITION,
+        )
+    if check_history(cluster.binlogs.read_from_gtid, cluster.state, donor.login, name) is History.UNPROVEN and gtids:
+        donor.observer.note(describe_unproven(name))
+    return gtids, None
+
+
+def _await_anchor(donor: DbaSession, cluster: ClusterView, anchor: Anchor) -> FilePosition:
+    """Return the anchor's position once the cluster has it. Raises OperationError."""
+    if not cluster.has_anchor(anchor, donor.observer.check_interrupt):
+        raise OperationError(
+            f"the cluster does not have {anchor.position} as {donor.address} wrote it: it is behind, or that server "
+            "was reset or restored. See `kingbus status`, and try again",
+            Reason.POSITION,
+        )
+    return anchor.position
+
+
+class StreamedDump:
+    """A dump of the donor, which starts when its first chunk is read."""
+
+    def __init__(self, donor: DbaSession, cluster: ClusterView, *, by_position: bool = False) -> None:
+        """Check the server and the account. Raises OperationError and ServerError."""
+        self._donor, self._cluster = donor, cluster
+        self._dump = Dump(donor.login, donor.address, by_position=by_position)
+        self.at = FilePosition("<file of the dump>", 0) if by_position else None
+        """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
+        self._gtids: ExecutedSet | str = "<GTIDs of the dump>"
+        now = float(donor.value("SELECT UNIX_TIMESTAMP()"))
+        self.sql = SqlDump(
+            str(donor.address), 0, now, self._chunks, donor.dialect.version, lambda: self._dump.fingerprints
+        )
+
+    def gtids(self) -> ExecutedSet | str:
+        """Return the GTIDs of the dump once it has ended; before that, as in a dry run, a placeholder."""
+        return self._gtids
+
+    def _chunks(self) -> Iterator[bytes]:
+        donor, earlier = self._donor, self._cluster.state
+        with self._dump as dump:
+            anchor = None if dump.position is None else read_anchor(donor.login, donor.address, dump.position, earlier)
+            yield from dump.chunks(_CHUNK)
+        for warning in dump.warnings:
+            donor.observer.note(warning)
+        if anchor is not None:
+            self.at = _await_anchor(donor, self._cluster, anchor)
+        self._gtids = dump.gtids

@@ -1,0 +1,135 @@
+"""Loads an SQL dump into a server, with the server's own client program and some further connections."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
+
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.dba.login import ClientProgram
+from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
+from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.markers import PROVISION_LOCK
+from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
+from kingbus_node.jobs.copies.loading.client import running_client
+from kingbus_node.jobs.copies.loading.connections import LoadConnections
+from kingbus_node.jobs.copies.loading.parallel import ParallelLoad
+from kingbus_node.jobs.copies.loading.pieces import read_pieces
+
+SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", "slow_query_log")
+"""Global variables that a dump changes, and changes back only at its end."""
+
+_SETS_GTIDS: Final = re.compile(rb"^SET (?:@@GLOBAL\.GTID_PURGED|GLOBAL gtid_slave_pos)=[^;]*;$", re.MULTILINE)
+LOAD_LOCK: Final = "kingbus_load"
+_FURTHER_LOCKS: Final = tuple(f"{LOAD_LOCK}_{number}" for number in range(MAX_CONNECTIONS))
+"""Each connection of a load holds a lock, by which the next run finds it."""
+_ROW_LOCK_WAIT: Final = 3600  # seconds. Only the load's other statements hold row locks
+
+
+def find_client(session: DbaSession) -> ClientProgram:
+    """Return the client program for this server. Raises OperationError."""
+    return ClientProgram.find(*session.dialect.client_programs)
+
+
+def end_earlier_load(session: DbaSession, tick: Callable[[], None]) -> None:
+    """End a load that a killed command has left running, and wait until its last statements are undone. A dry run
+    leaves it alone.
+    """
+    session.after_changes(lambda: _end_holders(session, (LOAD_LOCK, *_FURTHER_LOCKS), tick))
+
+
+def load_dump(
+    session: DbaSession,
+    client: ClientProgram,
+    chunks: Iterable[bytes],
+    taken: float | None,
+    tick: Callable[[int], None],
+    connections: int = 0,
+) -> None:
+    """Load a dump outside the binlog; the caller then sets its GTIDs. `session` must hold its lock. Raises
+    OperationError, and what `chunks` raises.
+
+    `taken`: the dump's Unix time, if known. Without it, the server drops the scheduled events that have expired since.
+    `tick` is called often, with the number of bytes read, and may raise an exception to end the load.
+    `connections`: how many may insert rows at once; 0 for the default. With 1, the client gets the dump as it is.
+    """
+    locks, read = _FURTHER_LOCKS[: connections or DEFAULT_CONNECTIONS], 0
+
+    def check() -> None:
+        tick(read)
+        further.check()
+
+    def counted() -> Iterator[bytes]:
+        nonlocal read
+        for chunk in _without_gtids(chunks):
+            check()
+            yield chunk
+            read += len(chunk)
+
+    def connect() -> None:
+        try:
+            for lock in locks:
+                further.add(_connect(session, _preamble(session, lock, taken)))
+        except ServerError as error:  # as with max_connections, or after a dump has flushed its accounts
+            session.observer.note(f"Loading with {further.count or 1} of {len(locks)} connections: {error}")
+
+    further = LoadConnections(f"could not load the dump into {session.address}", check)
+    try:
+        with running_client(session, client, check) as program:
+            program.send(f"{_preamble(session, LOAD_LOCK, taken)};\n".encode())
+            if len(locks) == 1:
+                for chunk in counted():
+                    program.send(chunk)
+                program.finish()
+            else:
+                load = ParallelLoad(program, further, connect, session.variables())
+                for piece in read_pieces(counted()):
+                    load.add(piece)
+                load.finish()
+    finally:
+        further.close()
+        if further.count:
+            with contextlib.suppress(ServerError):  # the next run will do it
+                _end_holders(session, locks, session.keep_alive)
+    tick(read)
+
+
+def _preamble(session: DbaSession, lock: str, taken: float | None) -> str:
+    # A client that connects only after its command was killed must not run what is left in its pipe.
+    is_wanted = f"GET_LOCK('{lock}', 0) AND IS_USED_LOCK('{PROVISION_LOCK}') = {session.id}"
+    return (
+        f"SET sql_mode = IF({is_wanted}, '', 'superseded'), sql_log_bin = 0, autocommit = 1, "
+        f"{session.dialect.time_limit_variable} = 0, lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
+        f"innodb_lock_wait_timeout = {_ROW_LOCK_WAIT}, wait_timeout = {LONGEST_TIMEOUT}, "
+        f"timestamp = {int(taken or 0) or 'DEFAULT'}"
+    )
+
+
+def _connect(session: DbaSession, preamble: str) -> ServerConnection:
+    with contextlib.ExitStack() as stack:
+        connection = stack.enter_context(contextlib.closing(session.login.connect(session.address)))
+        connection.query(preamble)
+        connection.set_timeout(LONGEST_TIMEOUT)  # an index may take hours, and `session` notices a lost server
+        stack.pop_all()
+    return connection
+
+
+def _end_holders(session: DbaSession, locks: Sequence[str], tick: Callable[[], None]) -> None:
+    """End the connections that hold these locks, and wait until they are gone."""
+    query = "SELECT " + ", ".join(f"IS_USED_LOCK('{lock}')" for lock in locks)
+    while holders := {lock: holder for lock, holder in zip(locks, session.query(query)[0], strict=True) if holder}:
+        for holder in holders.values():
+            with contextlib.suppress(QueryError):  # it has just ended
+                session.run(f"KILL {int(holder)}")
+        lock = next(iter(holders))
+        session.run(f"DO GET_LOCK('{lock}', 1), RELEASE_LOCK('{lock}')")
+        tick()
+
+
+def _without_gtids(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Blank out the statement that sets the GTIDs at a dump's start, with which half a dump would look whole."""
+    for number, chunk in enumerate(chunks):
+        yield chunk if number else _SETS_GTIDS.sub(lambda found: re.sub(rb".", b" ", found[0]), chunk, count=1)

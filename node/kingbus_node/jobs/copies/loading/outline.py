@@ -1,0 +1,182 @@
+"""The outline of a dump: its statements by the object that each belongs to, with only the byte ranges of the rows.
+
+Stored, it is the line ``kingbus-outline 1``, and then one `OutlineEntry` on each line, as a JSON array.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple, Self
+
+from pymysql.charset import charset_by_name
+
+from kingbus_node.archive.backups import PART_BYTES
+from kingbus_node.binlog.changed_tables import ChangeParser, Statement
+from kingbus_node.binlog.tokens import NotUnderstoodError
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
+from kingbus_node.dbserver.fingerprints import Kind
+from kingbus_node.jobs.copies.loading.pieces import CODE_COMMENT, DumpPiece, PieceKind, read_pieces
+from kingbus_node.util.zstd import zstd
+
+SESSION: Final = "session"
+"""The `OutlineEntry.kind` of a statement that every load needs."""
+_UNSELECTABLE: Final = "other"  # a view or a routine
+_VERSION: Final = b"kingbus-outline 1\n"
+_HEADER: Final = 256  # bytes, within which a comment names the dump's tool. The load goes by that
+_UTF8MB4: Final = 45
+_SQL_MODES: Final = {b"ANSI_QUOTES": 1 << 2, b"NO_BACKSLASH_ESCAPES": 1 << 20}
+_SETS_MODE: Final = re.compile(rb"(?i:sql_mode) *= *(?:'([^']*)')?")
+_SETS_CHARSET: Final = re.compile(rb"(?:character_set_client *=|NAMES) *'?(\w*)")
+_CREATE: Final = re.compile(rb"%bCREATE\b" % CODE_COMMENT)
+_PROGRAM: Final = re.compile(rb"DELIMITER (\S+)\n(.*)\1\nDELIMITER ;\n", re.DOTALL)
+_CHANGES_TABLE: Final = re.compile(
+    rb"\s*(?:INSERT|REPLACE|UPDATE|DELETE|LOAD|TRUNCATE|RENAME|USE|(?:CREATE|ALTER) TABLE)\b"
+    rb"(?! (?:IF NOT EXISTS |INTO )?(?:`?mysql`?\.|`kingbus_stale_view`))",
+    re.IGNORECASE,
+)
+_ROWS: Final = (PieceKind.ROWS, PieceKind.OTHER_ROWS)
+
+
+class OutlineEntry(NamedTuple):
+    """A statement, or some rows. The order of the fields is stored."""
+
+    kind: str  # the `Kind` of its object, `SESSION`, or "other"
+    database: str = ""
+    table: str = ""
+    name: str = ""  # of a trigger
+    sql: str = ""  # with a character for each byte; '' for rows
+    start: int = 0  # the byte range of rows in the dump
+    end: int = 0
+    collation: int = _UTF8MB4
+    sql_mode: int = 0  # only the bits that decide how to read it
+
+    @property
+    def definition(self) -> Statement | None:
+        """Its statement, if that creates an object within a database."""
+        text = self.sql.encode("latin-1")
+        text = program[2] if (program := _PROGRAM.fullmatch(text)) else text.rstrip().removesuffix(b";")
+        if self.kind == Kind.DATABASE or not _CREATE.match(text):
+            return None
+        return Statement(text, self.database, self.collation, self.sql_mode)
+
+
+class DumpOutline:
+    """An outline in memory, compressed. `unread_at`: the offset of the first statement that it lacks because that
+    may belong to any table; None if it is whole.
+    """
+
+    def __init__(self) -> None:
+        self.unread_at: int | None = None
+        self._blocks: list[bytes] = []
+        self._buffer = bytearray(_VERSION)
+        self._offset = 0
+        self._rows: OutlineEntry | None = None  # while further rows may extend it
+        self._collation, self._sql_mode = _UTF8MB4, 0
+        self._tables: set[tuple[str, str]] = set()
+
+    @classmethod
+    def decode(cls, chunks: Iterable[bytes]) -> Self | None:
+        """Take the chunks of a stored outline. Return None if there are none, or they are in a later format."""
+        outline = cls()
+        outline._blocks, outline._buffer = [zstd.compress(chunk, 1) for chunk in chunks], bytearray()
+        return outline if next(outline.encode(), b"").startswith(_VERSION) else None
+
+    def encode(self) -> Iterator[bytes]:
+        """Yield the stored form, in chunks of up to `PART_BYTES`."""
+        yield from map(zstd.decompress, self._blocks)
+        if self._buffer:
+            yield bytes(self._buffer)
+
+    def entries(self) -> Iterator[OutlineEntry]:
+        rest = b""
+        for chunk in self.encode():
+            *lines, rest = (rest + chunk).split(b"\n")
+            yield from (OutlineEntry(*json.loads(line)) for line in lines if line.startswith(b"["))
+
+    def collect(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks of a dump unchanged, and build its outline."""
+        passed: deque[bytes] = deque()
+
+        def passing() -> Iterator[bytes]:
+            for chunk in chunks:
+                passed.append(chunk)
+                yield chunk
+
+        for piece in read_pieces(passing()):
+            if self.unread_at is None:
+                try:
+                    self._add(piece)
+                except (NotUnderstoodError, RecursionError):
+                    self.unread_at = self._offset
+            self._offset += len(piece.text)
+            while passed:
+                yield passed.popleft()
+        self._end_rows()
+        yield from passed
+
+    def _add(self, piece: DumpPiece) -> None:
+        kind, text, database, table = piece
+        if kind is PieceKind.UNREAD or (table and not database):
+            raise NotUnderstoodError
+        if kind is PieceKind.SETTING:
+            self._note_setting(text)
+        is_header = kind is PieceKind.COMMENT and self._offset < _HEADER
+        if is_header or kind in (PieceKind.SETTING, PieceKind.DELIMITER):
+            self._write(OutlineEntry(SESSION, sql=text.decode("latin-1")))
+        elif kind is PieceKind.COMMENT or database in SYSTEM_SCHEMAS:
+            return
+        elif kind in _ROWS:
+            start, rows = self._offset, self._rows
+            if rows and (rows.database, rows.table, rows.end) == (database, table, start):
+                start = rows.start
+            else:
+                self._end_rows()
+            self._rows = OutlineEntry(Kind.TABLE, database, table, start=start, end=self._offset + len(text))
+        elif entry := self._describe(piece):
+            self._write(entry)
+
+    def _describe(self, piece: DumpPiece) -> OutlineEntry | None:
+        """Return the entry for a statement; None if no table needs it, and it defines nothing."""
+        kind, text, database, table = piece
+        entry = OutlineEntry(
+            Kind.TABLE, database, table, sql=text.decode("latin-1"), collation=self._collation, sql_mode=self._sql_mode
+        )
+        if table:
+            self._tables.add((database, table))
+            return entry
+        if kind in (PieceKind.USE, PieceKind.DATABASE):
+            return entry._replace(kind=Kind.DATABASE)
+        if _CHANGES_TABLE.match(text):
+            raise NotUnderstoodError
+        if not database or (statement := entry.definition) is None:
+            return None
+        if kind is PieceKind.PROGRAM and b"TRIGGER" in text.upper():
+            parser = ChangeParser(statement.text, statement)
+            changes = parser.changes()
+            if parser.kind == "TRIGGER" and changes:
+                table = changes[0].table.table or ""
+                # With lower_case_table_names, the statement has the name as it was typed.
+                table = table if (database, table) in self._tables else table.lower()
+                return entry._replace(kind=Kind.TRIGGER, table=table, name=parser.subject.table or "")
+        return entry._replace(kind=_UNSELECTABLE)
+
+    def _note_setting(self, text: bytes) -> None:
+        if modes := _SETS_MODE.findall(text):
+            self._sql_mode = sum(bit for name, bit in _SQL_MODES.items() if name in modes[-1])
+        if found := _SETS_CHARSET.search(text):
+            self._collation = getattr(charset_by_name(found[1].decode()), "id", _UTF8MB4)  # None if it is unknown
+
+    def _end_rows(self) -> None:
+        if rows := self._rows:
+            self._rows = None
+            self._write(rows)
+
+    def _write(self, entry: OutlineEntry) -> None:
+        self._end_rows()
+        self._buffer += b"%b\n" % json.dumps(entry).encode()
+        while len(self._buffer) >= PART_BYTES:
+            self._blocks.append(zstd.compress(self._buffer[:PART_BYTES], 1))
+            del self._buffer[:PART_BYTES]

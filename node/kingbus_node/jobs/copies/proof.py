@@ -1,0 +1,112 @@
+"""Compares a server's new copy with its original, and decides whether the command goes on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.fingerprints import (
+    Comparison,
+    Difference,
+    Fingerprints,
+    Kind,
+    ObjectName,
+    Scope,
+    Snapshot,
+    compare_with_stored,
+    describe_not_compared,
+    everything,
+)
+from kingbus_node.dbserver.markers import Mark
+from kingbus_node.jobs.copies.marking import set_mark
+from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof
+
+_CONNECTIONS: Final = 4  # nobody else uses the server yet
+_PRIVILEGE_TO_SEE: Final = {Kind.VIEW: "SHOW VIEW", Kind.TRIGGER: "TRIGGER"}
+"""The privileges without which a comparison would miss objects, and that a fill does not require."""
+
+
+def compare_load(
+    session: DbaSession,
+    report: FillReport,
+    expected: Fingerprints,
+    *,
+    accept_differences: bool,
+    scope: Scope = everything,
+) -> None:
+    """Compare a server that has just loaded a dump with that dump's fingerprints, and put the result into `report`.
+    Raises OperationError, such as CopyDiffersError, and ServerError.
+    """
+    hidden = {kind: privilege for kind, privilege in _PRIVILEGE_TO_SEE.items() if not session.grants.has(privilege)}
+    try:
+        result = _compare(session, expected, scope, hidden.keys(), report.kept_accounts)
+    except (QueryError, Refused) as error:
+        if not accept_differences:
+            raise OperationError(
+                f"cannot compare {session.address} with {report.origin}: {error}. Run this again, or add "
+                "--accept-differences to go on without a comparison"
+            ) from error
+        leave_unproven(session, report, str(error))
+        return
+    report.tables, report.objects = result.tables, result.objects
+    unseen = {hidden[name.kind] for name in expected.objects if name.kind in hidden}
+    report.remarks = [
+        *filter(None, [describe_not_compared(result)]),
+        *(f"The objects that need {name} were not compared: {session.login.user} lacks it." for name in sorted(unseen)),
+    ]
+    conclude(session, report, result.differences, accept_differences=accept_differences)
+
+
+def _compare(
+    session: DbaSession, expected: Fingerprints, scope: Scope, hidden: Iterable[Kind], kept: Iterable[str]
+) -> Comparison:
+    kinds, accounts = set(hidden), set(kept)
+
+    def is_compared(name: ObjectName) -> bool:
+        return scope(name) and name.kind not in kinds and not (name.kind is Kind.ACCOUNT and str(name) in accounts)
+
+    def tick(done: int, total: int) -> None:
+        session.observer.progress("Comparing", done, total, "tables")
+        session.keep_alive()
+
+    with Snapshot(lambda: session.login.connect(session.address), connections=_CONNECTIONS, tick=tick) as snapshot:
+        snapshot.begin()
+        return compare_with_stored(expected, snapshot, scope=is_compared)
+
+
+def conclude(
+    session: DbaSession,
+    report: FillReport,
+    differences: Sequence[Difference],
+    *,
+    accept_differences: bool,
+) -> None:
+    """Put a comparison's result into `report`, and mark a server that differs. Unless that is accepted,
+    save the report and raise CopyDiffersError. Raises ServerError.
+    """
+    report.differences = list(map(str, differences[:MAX_DIFFERENCES]))
+    if not differences:
+        report.proof = Proof.EQUAL
+        return
+    names = (difference.name for difference in differences)
+    set_mark(session, Mark.DIFFERS, {(name.database, name.name) for name in names if name.kind is Kind.TABLE})
+    if accept_differences:
+        report.proof = Proof.ACCEPTED
+        return
+    report.proof = Proof.DIFFERS
+    report.save(session)
+    raise CopyDiffersError(session.address, report)
+
+
+def leave_unproven(session: DbaSession, report: FillReport, why: str) -> None:
+    """Mark a server whose comparison was not possible, and put that into `report`. Raises ServerError."""
+    mark = Mark.NOT_COMPARED
+    set_mark(session, mark)
+    report.proof = Proof.NOT_COMPARED
+    report.remarks = [
+        f"The data was not compared: {why.rstrip('.')}.",
+        f"Until it is, the server is no candidate and no donor. {mark.remedy(session.address)}.",
+    ]

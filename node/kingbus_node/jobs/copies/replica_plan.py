@@ -1,0 +1,226 @@
+"""Inspects a server for ``replicas add``, and decides how to fill it or refuses it. Nothing here changes a server."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from typing import Final
+
+from kingbus_node.archive.backups import Backup
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.dba.channel import ReplicaChannel, configured_filters
+from kingbus_node.dbserver.dba.databases import is_empty, list_databases
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.dba.settings import check_fixed_settings
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.jobs.copies.backups import choose_backup, unusable
+from kingbus_node.jobs.copies.clone import clone_obstacle
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.donor import StreamedDump, check_donor
+from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump
+from kingbus_node.jobs.copies.journal import Command, restart_mark, unfinished_command
+from kingbus_node.jobs.copies.load import find_client
+from kingbus_node.jobs.copies.own_parts import OwnParts
+from kingbus_node.jobs.copies.report import FillReport, Proof
+from kingbus_node.jobs.copies.resume import resume_position
+from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
+from kingbus_node.jobs.copies.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
+from kingbus_node.jobs.copies.time_zone import check_replica_time_zone
+from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.util.addresses import Address
+
+_FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS, BackupState.UNLOADABLE)
+"""A replica needs the binlogs of the nodes, whatever the archive has."""
+
+
+class Method(StrEnum):
+    """The ways to copy a running server."""
+
+    AUTO = auto()
+    CLONE = auto()
+    DUMP = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The user's choice of data: the server `donor`, or else a backup, by default the newest that fits."""
+
+    login: Login  # of an account of the source, and so of every copy
+    open_archive: Callable[[], ArchiveCatalog]
+    donor: Address | None = None
+    method: Method = Method.AUTO
+    backup: str | None = None
+    accept_differences: bool = False
+    connections: int = 0  # for a dump; 0 for the default
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaPlan:
+    """The way to fill one server. With neither `dump` nor `clones`, it already has its copy."""
+
+    record: FillJournal  # with which this run begins
+    position: ExecutedSet  # the least that the copy has
+    dump: SqlDump | StreamedDump | None = None
+    donor: DbaSession | None = None
+    clones: bool = False
+    why_not_clone: str = ""
+    at: FilePosition | None = None  # the least position of a new copy, if GTIDs will not do
+    own_parts: OwnParts | None = None  # those that a clone has just deleted
+    own_persisted: Mapping[str, str] = field(default_factory=dict)  # the settings that a clone's mark has replaced
+
+
+def plan_replica(
+    session: DbaSession, cluster: ClusterView, origin: Origin, command: Command, stack: contextlib.ExitStack
+) -> ReplicaPlan:
+    """Return the plan. `stack` closes its donor. Raises OperationError, ServerError and StoreError."""
+    variables, record = session.variables(), _read_record(session, command)
+    is_new = record is None and command is Command.ADD
+    _check_server(session, variables, cluster, command, is_new=is_new)
+    if record is not None and _can_continue(session, cluster, origin, record):
+        position, at = read_position(session), resume_position(session, ReplicaChannel(session, default=True), record)
+        check_replica_time_zone(session, cluster, position, at)
+        return ReplicaPlan(record, position)
+
+    server_id = choose_server_id(session, variables, cluster) if is_new else variables["server_id"]
+    settings = {} if record is None else record.settings
+
+    def next_record(name: str) -> FillJournal:
+        return FillJournal(Phase.LOADING, name, server_id, settings, command=command)
+
+    if origin.donor is None:
+        dump, backup = _choose_backup(session, cluster, origin)
+        find_client(session)
+        at = FilePosition.match(backup.position)
+        check_replica_time_zone(session, cluster, backup.at_most, at)
+        return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=at)
+    with first_login():
+        donor = DbaSession(origin.login, origin.donor, session.observer, job=_donor_job(origin, cluster, command))
+    stack.callback(donor.close)
+    position, at = check_donor(donor, session, cluster)
+    check_replica_time_zone(session, cluster, position, at)
+    record = next_record(str(origin.donor))
+    obstacle = ""
+    if origin.method is not Method.DUMP:
+        obstacle = clone_obstacle(donor, session) if at is None else "the source has no GTIDs"
+    if origin.method is not Method.DUMP and not obstacle:
+        return ReplicaPlan(record, position, donor=donor, clones=True)
+    if origin.method is Method.CLONE:
+        raise OperationError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
+    find_client(session)
+    why_not_clone = "" if session.dialect.is_mariadb else obstacle  # nobody expects a clone of MariaDB
+    streamed = StreamedDump(donor, cluster, by_position=at is not None)
+    return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
+
+
+def _donor_job(origin: Origin, cluster: ClusterView, command: Command) -> Job:
+    """Return the work that the donor's account must be able to do, as far as it is known before the login."""
+    if origin.method is Method.DUMP or cluster.by_position:
+        job = Job.dumping(by_position=cluster.by_position)
+    else:
+        job = Job.CLONE if origin.method is Method.CLONE else Job.INSPECT
+    # A rebuild logs in again after the copy has replaced the server's accounts.
+    return job | Job.FILL if command is Command.REBUILD else job
+
+
+def _read_record(session: DbaSession, command: Command) -> FillJournal | None:
+    """Return the record of the command's earlier run. A rebuild discards the work of any other command."""
+    if command is Command.REBUILD and unfinished_command(session) is not command:
+        return None
+    record = FillJournal.read(session, command)
+    if record is None and restart_mark(session):
+        # A clone has deleted the journal. The GTIDs were deleted before it began, so any that exist are the copy's.
+        phase = Phase.LOADED if read_position(session) else Phase.LOADING
+        return FillJournal(phase, server_id=str(read_identity(session).server_id), command=command)
+    return record
+
+
+def _check_server(
+    session: DbaSession, variables: Variables, cluster: ClusterView, command: Command, *, is_new: bool
+) -> None:
+    """Refuse a server that must not be filled, or could not replicate. Only one that `is_new` must be empty."""
+    name = session.address
+    if session.dialect.flavor is not cluster.flavor:
+        raise OperationError(f"{name} runs {session.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+    if not session.dialect.can_be_provisioned:
+        raise OperationError(f"{name} is older than MySQL 5.7. Use a newer server", Reason.SETTINGS)
+    refuse_source(session, variables, cluster)
+    allowed = Use.FENCED if is_new else Use.FENCED | Use.REPLICA  # a candidate starts fenced
+    if command is Command.REBUILD:
+        allowed |= Use.SOURCE  # a former source may not have noticed that its readers are gone
+    refuse_if_in_use(session, variables, [cluster.source], allowed)
+    if is_new:
+        if not is_empty(session):
+            raise OperationError(
+                f"{name} has data, in {', '.join(list_databases(session)[:3])}. Use an empty server, or for a former "
+                "source, `kingbus source rejoin`",
+                Reason.NOT_EMPTY,
+            )
+        refuse_taken_uuid(session, variables, cluster)
+    check_fixed_settings(session, variables, stored_variables(cluster.state.metadata), cluster.state.timestamp)
+    if filters := configured_filters(session, variables):
+        raise OperationError(
+            f"{name} has the replication filters {', '.join(filters)}, so a part of its copy would go out of date. "
+            "Remove them until this command has finished",
+            Reason.SETTINGS,
+        )
+
+
+def _can_continue(session: DbaSession, cluster: ClusterView, origin: Origin, record: FillJournal) -> bool:
+    """Return whether the copy that an earlier run has made is whole, is the wanted one, and can still catch up."""
+    wanted = origin.backup or (origin.donor and str(origin.donor))
+    at = resume_position(session, ReplicaChannel(session, default=True), record)
+    return (
+        record.phase is not Phase.LOADING
+        and (origin.accept_differences or FillReport.read(session).proof is not Proof.DIFFERS)
+        and (not record.position or (at is not None and cluster.by_position))
+        and (not wanted or record.backup in ("", wanted))
+        and not (record.phase is Phase.REPLAYING and cluster.find_filtered(session))
+        and cluster.can_continue(read_position(session), at)
+        and not cluster.errant_gtids(session, read_position(session))
+    )
+
+
+def _choose_backup(session: DbaSession, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, Backup]:
+    state = cluster.state
+    archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
+
+    def find_start(item: ListedBackup, backup: Backup) -> Backup:
+        if item.state not in _FROM_THIS_LOG:
+            raise unusable(item)
+        problem, anchor = "", backup.anchor
+        is_same_history = backup.archive in archives and backup.history == state.metadata.reset_file
+        if not is_same_history or backup.at_most.flavor is not cluster.flavor:
+            problem = "is from another cluster, or from before this one's log was reset"
+        elif beyond := compare(backup.at_most, state).errant():
+            problem = f"has {beyond}, which the cluster lacks"
+        elif (anchor is not None) != cluster.by_position:
+            problem = f"is from before the source turned GTIDs {'off' if anchor is None else 'on'}"
+        elif anchor is not None and not cluster.has_anchor(anchor, session.tick):
+            problem = f"is at {anchor.position}, which the cluster has purged, or does not have as it was then"
+        elif not cluster.can_continue(backup.at_most, None if anchor is None else anchor.position):
+            problem = "is older than the cluster's oldest binlog"
+        if problem:
+            raise OperationError(f"backup {item.id} {problem}", Reason.BACKUP)
+        return backup
+
+    if_none = (
+        "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "
+        f"create`, or copy a running server, as with --from {cluster.source}"
+    )
+    catalog, earlier = origin.open_archive(), FillReport.read(session)
+    is_loaded = earlier.proof is Proof.LOADED or (earlier.proof is Proof.DIFFERS and origin.accept_differences)
+    if is_loaded and origin.backup is None:  # a newer backup is no reason to load again
+        with contextlib.suppress(OperationError):
+            return choose_backup(catalog, session, earlier.origin, find_start, if_none)
+    return choose_backup(catalog, session, origin.backup, find_start, if_none)

@@ -1,0 +1,110 @@
+"""The result of comparing a server's new copy with its original. It is kept with the journal, so that a later run can
+continue the comparison, and can report it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from typing import Final, Self
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.jobs.copies import journal
+from kingbus_node.jobs.copies.journal import Attachment
+from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS
+
+MAX_DIFFERENCES: Final = 100
+"""The number of differences that a report keeps. The server's mark lists all tables."""
+_SHOWN: Final = 10
+
+
+class Proof(StrEnum):
+    """The states of a copy's comparison. The values are stored, and the last four are those of the JSON output."""
+
+    LOADED = auto()  # a whole dump was loaded, and nothing has changed it since
+    CLONED = auto()  # it can be compared once it has caught up
+    DIFFERS = auto()  # the command has failed for that reason
+    EQUAL = auto()
+    ACCEPTED = auto()  # it differs, and the user has chosen to go on
+    NOT_COMPARED = auto()
+
+
+@dataclass(slots=True)
+class FillReport:
+    """The state of one copy. The field names are stored."""
+
+    proof: Proof = Proof.NOT_COMPARED
+    origin: str = ""  # the `SqlDump.name`, or the donor of a clone
+    gtids: str | None = None  # those of a dump; None for a clone
+    position: str = ""  # its FILE:POSITION, if GTIDs will not do
+    tables: int = 0  # the number that were compared
+    objects: int = 0  # the same for databases, views, stored programs and accounts
+    differences: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)  # sentences on what was not compared
+    kept_accounts: list[str] = field(default_factory=list)
+    kept_extensions: list[str] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.proof = Proof(self.proof)
+
+    @classmethod
+    def read(cls, session: DbaSession) -> Self:
+        """Return the server's report, or one that says "not compared". Raises ServerError and OperationError."""
+        return journal.read_attachment(session, Attachment.REPORT, lambda values: cls(**values)) or cls()
+
+    def statement(self) -> str:
+        """Return the statement that saves this report."""
+        return journal.attach(Attachment.REPORT, self)
+
+    def save(self, session: DbaSession) -> None:
+        """Save this report, even on a read-only server. Raises ServerError."""
+        run_while_read_only(session, self.statement())
+
+    def lines(self) -> Iterator[str]:
+        """Yield the sentences that tell the user of a finished command what was kept and compared."""
+        if self.kept_accounts:
+            are_local = all(name.endswith(tuple(map(quote, LOCAL_HOSTS))) for name in self.kept_accounts)
+            yield f"Kept the server's own {'local ' if are_local else ''}accounts: {', '.join(self.kept_accounts)}."
+        if self.kept_extensions:
+            yield f"Kept the server's own plugins and components: {', '.join(self.kept_extensions)}."
+        if self.proof is Proof.EQUAL:
+            tables = f"{self.tables:,} {'table' if self.tables == 1 else 'tables'}"
+            others = f"{self.objects:,} other {'object' if self.objects == 1 else 'objects'}"
+            yield f"Compared {tables} and {others} with {self.origin}: all are equal."
+        elif self.proof is Proof.ACCEPTED:
+            yield f"Accepted these differences from {self.origin}: {_summary(self.differences)}."
+            yield "The server is marked: it is no candidate, no donor and no source of backups."
+        elif not self.remarks:
+            yield "The data was not compared, because it came without fingerprints."
+        yield from self.remarks
+
+    def to_json(self) -> dict[str, object]:
+        proof = Proof.NOT_COMPARED if self.proof in (Proof.LOADED, Proof.CLONED) else self.proof
+        return {
+            "compared": proof.value,
+            "compared_tables": self.tables,
+            "compared_objects": self.objects,
+            "differences": self.differences,
+            "kept_accounts": self.kept_accounts,
+        }
+
+
+class CopyDiffersError(OperationError):
+    """A copy that is not equal to its original. `differences` has a line for each of the first ones."""
+
+    def __init__(self, server: object, report: FillReport) -> None:
+        super().__init__(
+            f"{server} differs from {report.origin}: {_summary(report.differences)}. Run this again to copy the data "
+            "once more, or add --accept-differences to go on with this copy, which is then no candidate and no donor",
+            Reason.DIFFERS,
+        )
+        self.differences = report.differences
+
+
+def _summary(differences: Sequence[str]) -> str:
+    more = "; and more" if len(differences) > _SHOWN else ""
+    return "; ".join(differences[:_SHOWN]) + more

@@ -1,0 +1,36 @@
+"""Decides whether replication by position can continue after an interruption, with each transaction exactly once.
+
+GTIDs are committed with the data. A channel's position is not: it lags behind parallel workers, and a crash or an error
+can leave half of a DDL statement or of a write to MyISAM. So it counts only on a server that has had neither.
+"""
+
+from __future__ import annotations
+
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.managed.polling import BOOT_TIME
+from kingbus_node.jobs.copies.fill import FillJournal, Phase
+
+
+def set_position(session: DbaSession, record: FillJournal, position: FilePosition | None) -> None:
+    """Put the position of a new copy into `record`; None if it goes by GTID. Raises ServerError."""
+    record.position, record.boot = ("", 0) if position is None else (str(position), _boot_time(session))
+
+
+def resume_position(session: DbaSession, channel: ReplicaChannel, record: FillJournal) -> FilePosition | None:
+    """Return the position of the server's data, or None if it must be filled again. That is final only once the channel
+    has been stopped. Raises ServerError.
+    """
+    if not record.position or record.phase is not Phase.REPLAYING or record.boot != _boot_time(session):
+        return None
+    status = channel.status()
+    if status is None or status.applier_error[0] or not status.applied[0]:
+        return None
+    applied = FilePosition(*status.applied)
+    workers = channel.worker_positions()
+    return applied if workers is not None and (status.applying or all(map(applied.reaches, workers))) else None
+
+
+def _boot_time(session: DbaSession) -> int:
+    return int(session.value(BOOT_TIME))

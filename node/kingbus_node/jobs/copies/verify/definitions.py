@@ -1,0 +1,105 @@
+"""Settles the objects whose definitions were unequal, or that only one server had.
+
+No snapshot holds a definition still, and an object that does not exist cannot be locked. So a difference counts if two
+readings in a row show the same definitions, and the source has started no DDL of that kind meanwhile.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.ddl_counters import DdlCounters, read_ddl_counters
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.fingerprints import Difference, Fingerprint, Kind, ObjectName
+from kingbus_node.dbserver.fingerprints.compare import Findings
+from kingbus_node.jobs.copies.verify.servers import Servers
+from kingbus_node.jobs.copies.verify.survey import list_other_objects, list_tables
+from kingbus_node.jobs.copies.verify.verdict import Finding, Uncompared
+
+_PAUSE: Final = 0.2  # seconds between two readings
+
+
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    before: DdlCounters
+    after: DdlCounters
+    committing: GtidSet  # on the source. A replica can have these first, if their acknowledgement is late
+    expected: dict[ObjectName, Fingerprint]
+    actual: dict[ObjectName, Fingerprint]
+    errors: dict[ObjectName, str]
+    differences: dict[ObjectName, Difference]
+
+    def confirms(self, earlier: _Reading, name: ObjectName) -> bool:
+        return (
+            self._state(name) == earlier._state(name)
+            and _counted(self.after, name.kind) == _counted(earlier.before, name.kind)
+            and not self.committing.overlaps(earlier.committing)
+        )
+
+    def _state(self, name: ObjectName) -> tuple[object, ...]:
+        return self.expected.get(name), self.actual.get(name), self.errors.get(name)
+
+
+def settle_definitions(servers: Servers, suspects: Collection[ObjectName]) -> Iterator[Finding]:
+    """Yield a finding for each suspect that is not equal after all. Raises ServerError and OperationError."""
+    pending, earlier = set(suspects), None
+    deadline = time.monotonic() + servers.patience
+    while pending:
+        reading = _read(servers, pending)
+        pending &= {*reading.differences, *reading.errors}
+        if confirmed := {name for name in pending if earlier is not None and reading.confirms(earlier, name)}:
+            servers.check_one_source()
+        for name in sorted(confirmed):
+            yield Uncompared(name, reading.errors[name]) if name in reading.errors else reading.differences[name]
+        pending -= confirmed
+        if earlier is not None and time.monotonic() > deadline:
+            for name in sorted(pending):
+                yield Uncompared(name, f"its definition seems to differ, but {servers.source.address} kept running DDL")
+            return
+        if pending:
+            servers.pause(_PAUSE)
+        earlier = reading
+
+
+def _read(servers: Servers, names: Collection[ObjectName]) -> _Reading:
+    source = servers.source.session
+    before = read_ddl_counters(source)
+    servers.begin()
+    sides: list[dict[ObjectName, Fingerprint]] = [{}, {}]
+    errors = {}
+    if any(name.kind is not Kind.TABLE for name in names):
+        sides = list_other_objects(servers, names.__contains__)
+    if any(name.kind is Kind.TABLE for name in names):
+        for found, catalog in zip(sides, list_tables(servers, names.__contains__), strict=True):
+            for name in catalog.types:
+                try:
+                    found[name] = Fingerprint(catalog.open(name).definition.digests)
+                except QueryError as error:
+                    if error.code not in (ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR):
+                        errors[name] = str(error)
+    expected, actual = sides
+    findings = Findings(*(side.snapshot.dialect for side in servers.sides))
+    findings.compare_objects(expected, actual)
+    differences = {difference.name: difference for difference in findings.result().differences}
+    committing = read_gtids(source).committing
+    return _Reading(before, read_ddl_counters(source), committing, expected, actual, errors, differences)
+
+
+def _counted(counters: DdlCounters, kind: Kind) -> tuple[int, ...]:
+    """Return the counters of the statements that can change an object of this kind."""
+    match kind:
+        case Kind.ACCOUNT:
+            return (counters.accounts,)
+        case Kind.TABLE:
+            return (counters.tables,)
+        case Kind.VIEW | Kind.TRIGGER:
+            return counters.tables, counters.programs
+        case _:
+            return (counters.programs,)

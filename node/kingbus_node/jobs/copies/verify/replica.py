@@ -1,0 +1,178 @@
+"""The work of ``kingbus replicas verify`` around the comparison: finding the source, the filters and the marks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+
+from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
+from kingbus_node.binlog.table_names import TableName, TablePattern
+from kingbus_node.dbserver.dba.channel import channel_users
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.facts.channels import TABLE_FILTERS, read_channels
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.dbserver.fingerprints import ObjectName
+from kingbus_node.dbserver.markers import Mark, read_marks
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.marking import describe_mark, marked_tables, remove_marks
+from kingbus_node.jobs.copies.verify.compare import compare_servers
+from kingbus_node.jobs.copies.verify.scope import Scope, replicated_by
+from kingbus_node.jobs.copies.verify.servers import Endpoint
+from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
+from kingbus_node.util.addresses import Address
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    against: Address | None
+    patterns: Sequence[str]  # valid for `TablePattern`; none for every object
+    patience: float
+    clears_mark: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    view: ClusterView
+    filters: Mapping[str, TableFilter]  # by user. A node of an earlier release reports none
+
+
+class ReplicaCheck:
+    """One run. `login` is for the servers other than the `replica`."""
+
+    def __init__(self, replica: Endpoint, login: Login, request: Request, observer: Observer) -> None:
+        self._replica, self._login, self._request, self._observer = replica, login, request, observer
+        self._sessions: list[DbaSession] = []  # on the replica, and on the server that it is compared against
+        self._notes: list[str] = []
+        self._unmatched = set(request.patterns)
+        self.expected = request.against
+        """The server that the replica was compared with."""
+
+    def run(self, read_cluster: Callable[[], Cluster]) -> Verdict:
+        """Raises ServerError and OperationError, as may `read_cluster`."""
+        request = self._request
+        against = None if request.against is None else Endpoint(self._login, request.against)
+        with ExitStack() as cleanup:
+            with first_login():
+                for login, address in filter(None, (self._replica, against)):
+                    session = DbaSession(login, address, self._observer, job=Job.VERIFY)
+                    self._sessions.append(cleanup.enter_context(closing(session)))
+            cluster, source = self._find_source(read_cluster)
+            self.expected = request.against or source
+            scope = self._choose_scope(cluster)
+            self._prepare_marks()
+            verdict = compare_servers(
+                self._replica,
+                Endpoint(self._login, source),
+                self._observer,
+                against=None if source == request.against else against,
+                scope=scope,
+                log=None if cluster is None else cluster.view.state,
+                patience=request.patience,
+                on_wait=self._sessions[0].keep_alive,
+            )
+            if self._unmatched and not verdict.differences:
+                raise OperationError(f"--table {min(self._unmatched)} matches no table that is replicated")
+            if verdict.outcome is Outcome.EQUAL:
+                self._finish_marks(scope)
+            verdict.notes[:0] = self._notes
+            return verdict
+
+    def _find_source(self, read_cluster: Callable[[], Cluster]) -> tuple[Cluster | None, Address]:
+        """Return the cluster, which --against may do without, and the server on which writes can be held up."""
+        replica, *others = self._sessions
+        for other in others:
+            identity = read_identity(other)
+            if any(channel.source.name == identity.name for channel in read_channels(replica)):
+                return None, other.address
+            stand_still = _stand_still_together(replica, other)
+            try:
+                cluster = read_cluster()
+            except OperationError:
+                if stand_still:
+                    return None, other.address
+                raise
+            is_source = identity.name == cluster.view.source_identity.name
+            return cluster, other.address if is_source or stand_still else cluster.view.source
+        cluster = read_cluster()
+        return cluster, cluster.view.source
+
+    def _choose_scope(self, cluster: Cluster | None) -> Scope:
+        ignore_case = read_variable(self._sessions[0], "lower_case_table_names") != "0"
+        scope = Scope()
+        for session in self._sessions:
+            if cluster is not None and (table_filter := self._find_filter(session, cluster)):
+                self._notes.append(f"{session.address} is a filtered replica. Compared only the tables {table_filter}.")
+                scope = scope.narrowed(AllowedTables(table_filter, ignore_case=ignore_case).allows)
+            for channel in read_channels(session):
+                if not channel.filters.keys().isdisjoint(TABLE_FILTERS):
+                    options = ", ".join(channel.filter_options)
+                    self._notes.append(f"{session.address} has {options}. Compared only the tables that it replicates.")
+                    scope = scope.narrowed(replicated_by(channel.filters, ignore_case=ignore_case))
+        patterns = {text: TablePattern.parse(text, ignore_case=ignore_case) for text in self._request.patterns}
+
+        def matches(name: TableName) -> bool:
+            matched = {text for text, pattern in patterns.items() if pattern.may_match(name)}
+            self._unmatched -= matched
+            return bool(matched)
+
+        return scope.narrowed(matches) if patterns else scope
+
+    def _find_filter(self, session: DbaSession, cluster: Cluster) -> TableFilter | None:
+        """Return the filter of the user as which a server replicates from the cluster."""
+        for user in channel_users(session, cluster.view.name_for(session.dialect)):
+            if user in cluster.filters:
+                return cluster.filters[user]
+            if user in cluster.view.filtered_users and not self._request.patterns:
+                raise OperationError(
+                    f"{session.address} is a filtered replica, and this node's release does not report the filter of "
+                    f"{user}. Name its tables with --table",
+                    Reason.FILTERED,
+                )
+        return None
+
+    def _prepare_marks(self) -> None:
+        replica, *others = self._sessions
+        for other in others:
+            self._notes += [f"{other.address} {describe_mark(other, mark)}." for mark in read_marks(other)[:1]]
+        if self._request.clears_mark and read_marks(replica):
+            replica.take_on(Job.FILL)
+            replica.lock()  # so that no other command changes the data between the comparison and the mark's removal
+            if command := unfinished_command(replica):
+                raise OperationError(
+                    f"`kingbus {command}` has not finished on {replica.address}. Run it again", Reason.UNFINISHED
+                )
+
+    def _finish_marks(self, scope: Scope) -> None:
+        """Remove the marks of an equal replica, if that was asked for and the comparison has covered them."""
+        replica = self._sessions[0]
+        for mark in read_marks(replica):
+            tables = marked_tables(replica, mark) if mark is Mark.NOT_COMPARED else []
+            covers_tables = bool(tables) and all(ObjectName.of_table(*table) in scope for table in tables)
+            if Job.FILL in replica.job and (scope.is_everything or covers_tables):
+                remove_marks(replica, mark)
+                self._notes.append(f"Removed the mark that {replica.address} {mark.reason}.")
+            else:
+                self._notes.append(
+                    f"{replica.address} still has the mark that it {mark.reason}, so it is no candidate and no donor. "
+                    f"To remove that, run `kingbus replicas verify {replica.address} --clear-mark`."
+                )
+
+
+def _stand_still_together(first: DbaSession, second: DbaSession) -> bool:
+    """Return whether two servers apply nothing, and have the same GTIDs. Then they need no source."""
+    channels = [read_channels(session) for session in (first, second)]
+    if any(channel.applying for own in channels for channel in own):
+        return False
+    one, other = (
+        read_gtids(session).data_position(is_replica=bool(own))
+        for session, own in zip((first, second), channels, strict=True)
+    )
+    return one == other

@@ -1,0 +1,328 @@
+"""Settles the key ranges of a table that were unequal.
+
+Each round reads some of them in new snapshots, and is done with those that are equal. A round is exact if the source
+could not change the rows until both snapshots had begun, and then the others differ. It normally locks the table for
+that. Where that fails, it cuts the ranges into ever smaller ones without a lock, and locks the few rows that remain.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from concurrent import futures
+from concurrent.futures import Future
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.fingerprints import Difference, DifferenceKind, ObjectName
+from kingbus_node.dbserver.fingerprints.compare import Pair, describe_ranges, locate_rows
+from kingbus_node.dbserver.fingerprints.model import WHOLE_TABLE, KeyRange, RowSum
+from kingbus_node.dbserver.fingerprints.tables import CHUNK_ROWS, Catalog, Table
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.write_hold import TIME_LIMIT_ERRORS, Hold, row_lock, table_lock, time_limit
+from kingbus_node.jobs.copies.verify.servers import Servers
+from kingbus_node.jobs.copies.verify.survey import SuspectRows
+from kingbus_node.jobs.copies.verify.verdict import Finding, Uncompared
+
+_ROUND_ROWS: Final = 4 * CHUNK_ROWS  # DDL on the table waits for a round, and the table's writers wait for the DDL
+_ROUND_RANGES: Final = 64
+_PIECES: Final = 16  # into which a range is cut
+_STUBBORN: Final = 7  # the unequal readings after which a range is no longer cut. They bring millions of rows to one
+_FEW_ROWS: Final = 100  # that may be locked. InnoDB ends a deadlock by rolling back the side with fewer locks
+_MOST_NAMED: Final = 20  # differences in a table that are narrowed down to rows
+_MOST_LAG: Final = 0.4  # seconds. With more, a replica would not catch up during a lock
+_LONGEST_READ: Final = 0.8  # seconds, on the source, of a table whose writers wait for its readers
+_LONGEST_PAUSE: Final = 2.0
+_LAGS: Final = "it seems to differ, but replication lags by more than the time for which writes may be held up"
+_ER_TABLE_DEF_CHANGED: Final = 1412
+_AFTER_DDL: Final = (
+    *(ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR, ER.BAD_FIELD_ERROR, ER.KEY_DOES_NOT_EXITS),
+    *(ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK, _ER_TABLE_DEF_CHANGED),
+)
+
+_Sums = Future[list[RowSum]]
+
+
+@dataclass(frozen=True, slots=True)
+class _Piece:
+    keys: KeyRange
+    rows: int  # on the side that has more, when it was last read
+    tries: int = 0  # the readings that have not settled it, or the ranges that it was cut from
+    is_fuller_in_copy: bool = False
+
+
+class RowCheck:
+    """The rounds for one table. `rows` counts the expected rows. Raises ServerError and OperationError."""
+
+    def __init__(self, servers: Servers, catalogs: Sequence[Catalog], name: ObjectName, suspect: SuspectRows) -> None:
+        self._servers, self._catalogs, self._name = servers, catalogs, name
+        self._key = suspect.key
+        self._pending = [_piece(pair, 1) for pair in suspect.pairs]
+        self.rows = suspect.equal_rows
+        self._surveyed = suspect.row_counts
+        self._may_use_key = True
+        self._may_lock_table = servers.source.session.grants.has("LOCK TABLES", f"{name.database}.*")
+        self._is_busy = False  # a lock on the table has failed
+        self._lagged = 0.0  # seconds spent waiting for a server that was too far behind for a lock
+        self._obstacle = ""  # why the last round settled nothing
+        self._is_different = False
+        self._surplus = 0  # the rows that the copy has more
+        self._named: list[str] = []
+        self._wide: list[Pair] = []
+
+    def run(self) -> Iterator[Finding]:
+        is_settled = self._settle()
+        if self._is_different:
+            self.rows += sum(piece.rows for piece in self._pending)
+            counts = self.rows, self.rows + self._surplus
+            if not is_settled and self._surveyed is not None:  # the sizes of the pending ranges are only estimates
+                counts = self._surveyed
+            ranges = (*describe_ranges(self._original, self._wide), *self._named)
+            yield Difference(self._name, DifferenceKind.ROWS, (), *counts, ranges)
+        if not is_settled:
+            yield Uncompared(self._name, f"in part, {self._obstacle}" if self._is_different else self._obstacle)
+
+    @property
+    def _must_narrow(self) -> bool:
+        return self._is_busy or not self._may_lock_table
+
+    def _settle(self) -> bool:
+        """Run rounds until no range is pending, and return True; or until the `_obstacle` has lasted too long."""
+        stuck_since, pause, is_open = None, 0.05, False
+        while True:
+            try:
+                if not is_open and not (is_open := self._open()):
+                    return True
+                with self._limiting_reads():
+                    has_advanced = self._run_round()
+            except QueryError as error:
+                self._obstacle, has_advanced, is_open = str(error), False, False
+                if error.code in TIME_LIMIT_ERRORS:
+                    self._obstacle = "it is outside InnoDB, and reading it would hold up its writers for too long"
+                elif error.code not in _AFTER_DDL:
+                    if not (self._may_use_key and self._key):
+                        return False
+                    self._may_use_key = False  # the server may refuse a stored key as a literal
+            if is_open and not self._pending:
+                return True
+            if self._must_narrow and len(self._named) + len(self._wide) >= _MOST_NAMED:
+                self._obstacle = "so many rows differ that the rest was left out"
+                return False
+            if self._lagged > self._servers.patience:
+                self._obstacle = _LAGS
+                return False
+            if has_advanced:
+                stuck_since, pause = None, 0.05
+                continue
+            stuck_since = stuck_since or time.monotonic()
+            if time.monotonic() - stuck_since > self._servers.patience:
+                return False
+            self._servers.pause(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+
+    def _open(self) -> bool:
+        """Read the table's definitions. Return False if it has been dropped, or has no rows of its own."""
+        self._servers.begin()
+        originals, copies = self._catalogs
+        try:
+            self._original = originals.open(self._name)
+        except QueryError as error:
+            if error.code in (ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR):
+                return False
+            raise
+        self._copy = copies.open(self._name)
+        if not (self._original.has_rows and self._copy.has_rows):
+            return False
+        self._has_snapshots = self._original.has_snapshots and self._copy.has_snapshots
+        is_keyed = self._may_use_key and self._original.key == self._copy.key
+        key = self._original.key_digest if is_keyed else ""
+        if key != self._key:
+            ranges = _cut(self._original, WHOLE_TABLE, CHUNK_ROWS) if key else [WHOLE_TABLE]
+            self._key, self._pending = key, [_Piece(keys, CHUNK_ROWS) for keys in ranges]
+            self.rows, self._surplus, self._named, self._wide = 0, 0, [], []
+        return True
+
+    def _run_round(self) -> bool:
+        """Read the first pending ranges. Return whether that has brought the first one closer to a result."""
+        first, pieces = self._pending[0], self._next_pieces()
+        lag = self._servers.begin()
+        if lag > _MOST_LAG:
+            self._lagged += lag
+        lock = self._choose_lock(first, lag)
+        if lock is not None and lock != table_lock(self._name.database, self._name.name):
+            pieces = [first]
+        pairs = None if lock is None else self._read_exactly(pieces, lock)
+        if pairs is not None:
+            self._record(pairs)
+            return True
+        if lock is not None:
+            self._is_busy = True
+            if not self._key and first.rows > _ROUND_ROWS:  # too long to read on the chance that no write is in flight
+                return False
+            self._servers.begin()
+        try:
+            started = [side.snapshot.start(partial(self._sum, pieces, None)) for side in self._servers.sides]
+            pairs = self._pairs(pieces, started)
+        except QueryError as error:
+            if error.code not in TIME_LIMIT_ERRORS or not self._key or first.rows <= _FEW_ROWS:
+                raise
+            self._pending[:1] = self._split(first)
+            return True
+        self.rows += sum(pair.expected.rows for pair in pairs if pair.expected == pair.actual)
+        unequal = [
+            _piece(pair, piece.tries + 1)
+            for piece, pair in zip(pieces, pairs, strict=True)
+            if pair.expected != pair.actual
+        ]
+        is_narrowing = self._must_narrow or lag > _MOST_LAG
+        self._pending[: len(pieces)] = [
+            part
+            for piece in unequal
+            for part in (self._split(piece) if is_narrowing and piece.tries < _STUBBORN else [piece])
+        ]
+        return first.tries < _STUBBORN or pairs[0].expected == pairs[0].actual
+
+    def _next_pieces(self) -> list[_Piece]:
+        pieces: list[_Piece] = []
+        room = _ROUND_ROWS if self._has_snapshots else CHUNK_ROWS
+        for piece in self._pending[:_ROUND_RANGES]:
+            room -= piece.rows
+            if room < 0 and pieces:
+                break
+            pieces.append(piece)
+        return pieces
+
+    def _choose_lock(self, first: _Piece, lag: float) -> str | None:
+        """Return the statement that makes the round exact, or None for a round without a lock."""
+        servers, is_stubborn = self._servers, first.tries >= _STUBBORN
+        if not first.tries:
+            return None
+        if lag > _MOST_LAG:
+            self._obstacle = _LAGS
+            return None
+        can_lock_rows = self._has_snapshots and is_stubborn and first.rows <= _FEW_ROWS
+        if can_lock_rows and self._must_narrow:
+            return row_lock(self._original.selection(first.keys))
+        if not self._may_lock_table:
+            self._obstacle = f"it seems to differ, but {servers.source.session.login.user} lacks LOCK TABLES to be sure"
+            return None
+        if self._is_busy and self._key and not is_stubborn:
+            return None
+        return table_lock(self._name.database, self._name.name)
+
+    def _read_exactly(self, pieces: Sequence[_Piece], lock: str) -> list[Pair] | None:
+        """Return the sums at one position, or None if the lock was not granted, or did not last for long enough."""
+        servers, requested = self._servers, time.monotonic()
+        started = None
+        with servers.holder.hold(lock) as hold:
+            if hold is None:
+                self._obstacle = f"it seems to differ, but transactions on {servers.source.address} kept it locked"
+            else:
+                self._obstacle = "it seems to differ, but both servers could not be read while its writes were held up"
+                started = self._start_held(pieces, hold) if servers.begin_held(hold) else None
+                started = started if hold.is_intact() else None
+        servers.tick(time.monotonic() - requested)  # the writers get at least half of the time
+        return None if started is None else self._pairs(pieces, started)
+
+    def _start_held(self, pieces: Sequence[_Piece], hold: Hold) -> list[_Sums] | None:
+        """Start the sums, and return them as soon as no later write can affect them; None if that is too late."""
+        if self._has_snapshots:
+            opened = [threading.Event() for _ in self._servers.sides]
+            started = [
+                side.snapshot.start(partial(self._sum, pieces, event))
+                for side, event in zip(self._servers.sides, opened, strict=True)
+            ]
+            return started if all(event.wait(hold.deadline - time.monotonic()) for event in opened) else None
+        started = [
+            _Sums() if side.is_source else side.snapshot.start(partial(self._sum, pieces, None))
+            for side in self._servers.sides
+        ]
+        try:
+            for side, sums in zip(self._servers.sides, started, strict=True):
+                if side.is_source:
+                    sums.set_result(self._sum(pieces, None, hold.session))
+        except ServerError:
+            return None
+        return None if futures.wait(started, hold.deadline - time.monotonic()).not_done else started
+
+    def _sum(self, pieces: Sequence[_Piece], opened: threading.Event | None, server: Queries) -> list[RowSum]:
+        if opened is not None:
+            # A snapshot does not cover RENAME TABLE. From here on, the session's metadata lock does.
+            server.query(f"SELECT 1 FROM {self._original.selection(WHOLE_TABLE)} LIMIT 0")
+            opened.set()
+        # With the same SQL on both servers, DDL between the readings of the two definitions makes no difference.
+        return [self._original.read_sum(server, piece.keys) for piece in pieces]
+
+    def _pairs(self, pieces: Sequence[_Piece], started: Sequence[_Sums]) -> list[Pair]:
+        expected, actual = self._original.wait(started[0]), self._copy.wait(started[1])
+        return [Pair(piece.keys, *sums) for piece, *sums in zip(pieces, expected, actual, strict=True)]
+
+    def _record(self, pairs: Sequence[Pair]) -> None:
+        """Take the result of an exact round."""
+        unequal = [pair for pair in pairs if pair.expected != pair.actual]
+        if unequal:
+            self._servers.check_one_source()
+            self._is_different = True
+        should_name = bool(self._key) and len(self._named) + len(self._wide) + len(unequal) <= _MOST_NAMED
+        parts: list[_Piece] = []
+        for pair in pairs:
+            if pair.expected == pair.actual:
+                pass
+            elif should_name and self._has_snapshots:
+                self._name_rows(pair)
+            elif should_name and len(split := self._split(_piece(pair, 1))) > 1:
+                parts += split  # without a snapshot, only another lock can tell which of them differ
+                continue
+            else:
+                self._wide.append(pair)
+            self.rows += pair.expected.rows
+            self._surplus += pair.actual.rows - pair.expected.rows
+        self._pending[: len(pairs)] = parts
+
+    def _name_rows(self, pair: Pair) -> None:
+        try:
+            named = locate_rows(self._original, self._copy, [pair])
+        except QueryError:  # after DDL
+            named = []
+        if named and named != describe_ranges(self._copy, [pair]):
+            self._named += named
+        else:
+            self._wide.append(pair)  # where it is merged with its neighbors
+
+    def _split(self, piece: _Piece) -> list[_Piece]:
+        if not self._key or piece.rows <= 1:
+            return [piece]
+        rows = -(-piece.rows // _PIECES)
+        table = self._copy if piece.is_fuller_in_copy else self._original
+        return [_Piece(keys, rows, piece.tries) for keys in _cut(table, piece.keys, rows)]
+
+    @contextlib.contextmanager
+    def _limiting_reads(self) -> Iterator[None]:
+        """Limit the duration of the source's reads, if the table's engine makes writers wait for them."""
+        limited = [side.snapshot for side in self._servers.sides if side.is_source and not self._has_snapshots]
+        for snapshot in limited:
+            snapshot.query(time_limit(snapshot.dialect, _LONGEST_READ))
+        try:
+            yield
+        finally:
+            for snapshot in limited:
+                snapshot.query(time_limit(snapshot.dialect, 0))
+
+
+def _piece(pair: Pair, tries: int) -> _Piece:
+    return _Piece(pair.range, pair.most_rows, tries, pair.actual.rows > pair.expected.rows)
+
+
+def _cut(table: Table, keys: KeyRange, rows: int) -> list[KeyRange]:
+    """Cut a range into adjacent ones with that many rows each."""
+    ranges = []
+    while (last := table.key_at(keys, rows - 1)) not in (None, keys.after, keys.last):
+        ranges.append(KeyRange(keys.after, last))
+        keys = KeyRange(last, keys.last)
+    return [*ranges, keys]

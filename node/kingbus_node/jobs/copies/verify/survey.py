@@ -1,0 +1,148 @@
+"""Reads both servers once, at the same time and without a lock, and collects whatever is not equal."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+
+from pymysql.constants import ER
+
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.fingerprints import Comparison, Fingerprint, ObjectName, Scope
+from kingbus_node.dbserver.fingerprints.compare import Findings, Pair
+from kingbus_node.dbserver.fingerprints.model import KeyRange, Part, RowSum
+from kingbus_node.dbserver.fingerprints.tables import Catalog, Table, for_each_table
+from kingbus_node.dbserver.fingerprints.take import read_other_objects
+from kingbus_node.jobs.copies.verify.servers import Servers
+
+_SNAPSHOT_LIFETIME: Final = 30.0  # seconds. While a snapshot is open, its server cannot purge old row versions
+_LOCKING_LIFETIME: Final = 0.5  # the same for one on the source that `keeps_locks`: writers queue behind waiting DDL
+_LISTING_ATTEMPTS: Final = 10
+
+_T = TypeVar("_T")
+
+
+@dataclass(slots=True)
+class SuspectRows:
+    """The ranges of a table that were unequal. Without a `key`, all of its rows have yet to be compared."""
+
+    key: str | None = None  # `Table.key_digest`
+    pairs: list[Pair] = field(default_factory=list)
+    equal_rows: int = 0
+
+    @property
+    def row_counts(self) -> tuple[int, int] | None:
+        """The table's rows on the expected and on the actual server, if it was read."""
+        expected, actual = sum(pair.expected.rows for pair in self.pairs), sum(pair.actual.rows for pair in self.pairs)
+        return (self.equal_rows + expected, self.equal_rows + actual) if self.pairs else None
+
+
+def list_tables(servers: Servers, scope: Scope) -> list[Catalog]:
+    """Return the catalogs of the expected and of the actual server."""
+    origin, copy = (side.snapshot.dialect for side in servers.sides)
+    return _listing(lambda: [Catalog(side.snapshot, scope, origin, copy) for side in servers.sides])
+
+
+def list_other_objects(servers: Servers, scope: Scope) -> list[dict[ObjectName, Fingerprint]]:
+    return _listing(lambda: [read_other_objects(side.snapshot, scope) for side in servers.sides])
+
+
+def _have_same_columns(original: Table, copy: Table) -> bool:
+    return original.definition.digests.get(Part.COLUMNS) == copy.definition.digests.get(Part.COLUMNS)
+
+
+def _listing(read: Callable[[], _T]) -> _T:
+    """Return the result of `read`, repeating it if a database is dropped meanwhile."""
+    for _ in range(_LISTING_ATTEMPTS):
+        try:
+            return read()
+        except QueryError as error:
+            if error.code != ER.BAD_DB_ERROR:
+                raise
+    return read()
+
+
+class Survey:
+    """One reading of all objects in a scope. Raises ServerError and OperationError."""
+
+    def __init__(self, servers: Servers, scope: Scope) -> None:
+        self._servers, self._scope = servers, scope
+        self._findings = Findings(*(side.snapshot.dialect for side in servers.sides))
+        self._begun = 0.0
+        is_locking = any(side.is_source and side.keeps_locks for side in servers.sides)
+        self._lifetime = _LOCKING_LIFETIME if is_locking else _SNAPSHOT_LIFETIME
+        self.suspect_rows: dict[ObjectName, SuspectRows] = {}
+        self.unreadable: list[ObjectName] = []
+        self.equal_rows = 0
+        """The rows of the tables that are not in `suspect_rows`."""
+
+    def run(self, *, with_other_objects: bool) -> Comparison:
+        """Return the comparison of the definitions, whose differences are only suspects."""
+        self._begin()
+        if with_other_objects:
+            self._findings.compare_objects(*list_other_objects(self._servers, self._scope))
+        originals, copies = list_tables(self._servers, self._scope)
+        names = self._findings.compare_tables(originals.types.keys(), copies.types.keys())
+        self.suspect_rows |= {name: SuspectRows() for name in originals.types.keys() - copies.types.keys()}
+
+        def start(name: ObjectName) -> Callable[[], None]:
+            try:
+                original, copy = originals.open(name), copies.open(name)
+            except QueryError:
+                self.unreadable.append(name)
+                self.suspect_rows[name] = SuspectRows()
+                return lambda: None
+            self._findings.compare_definitions(name, original.definition.digests, copy.definition.digests)
+            return self._start_rows(original, copy)
+
+        for_each_table([side.snapshot for side in self._servers.sides], names, start)
+        return self._findings.result()
+
+    def _begin(self) -> None:
+        self._servers.begin()
+        self._begun = time.monotonic()
+
+    def _start_rows(self, original: Table, copy: Table) -> Callable[[], None]:
+        """Start to sum up a table on both servers, and return the function that compares the sums."""
+        if not (original.has_rows and copy.has_rows):
+            return lambda: None
+        self.suspect_rows[original.name] = SuspectRows()  # until it is read
+        is_alike = _have_same_columns(original, copy) and original.key_digest == copy.key_digest
+        if not (is_alike and original.has_snapshots and copy.has_snapshots):
+            return lambda: None
+        started, followed = [], dict[KeyRange, Future[RowSum]]()
+        try:
+            for chunk in original.start_chunks():
+                started.append(chunk)
+                followed[chunk.range] = copy.start(chunk.range)
+                self._between_chunks(copy, followed[started[max(0, len(started) - 3)].range], len(started))
+        except QueryError:
+            return lambda: None
+
+        def finish() -> None:
+            try:
+                chunks = original.finish(started)
+                pairs = [Pair(keys, sums, copy.wait(followed.get(keys) or copy.start(keys))) for keys, sums in chunks]
+            except QueryError:
+                return
+            equal_rows = sum(pair.expected.rows for pair in pairs if pair.expected == pair.actual)
+            if unequal := [pair for pair in pairs if pair.expected != pair.actual]:
+                self.suspect_rows[original.name] = SuspectRows(original.key_digest, unequal, equal_rows)
+            else:
+                del self.suspect_rows[original.name]
+                self.equal_rows += equal_rows
+
+        return finish
+
+    def _between_chunks(self, copy: Table, earlier: Future[RowSum], count: int) -> None:
+        if count > 2:
+            copy.wait(earlier)  # a slower replica must not fall far behind, or renewing the snapshots would take long
+        done, total = self._servers.expected.snapshot.progress
+        self._servers.observer.progress("Comparing", done, total, "tables")
+        if time.monotonic() - self._begun > self._lifetime:
+            for side in self._servers.sides:
+                side.snapshot.query("DO 0")  # returns after the reads that were started
+            self._begin()

@@ -1,0 +1,1 @@
+"""Getting data back: backups, restores, and the search for transactions and their undoing."""

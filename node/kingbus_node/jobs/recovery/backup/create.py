@@ -1,0 +1,235 @@
+"""Takes a backup: streams a dump or a command's output into the archive, and writes the manifest once it is whole."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupStore, new_backup_id
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.positions import Anchor
+from kingbus_node.archive.ranges import end_state
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.cluster.filtered_replicas import find_filtered
+from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job, check_privileges
+from kingbus_node.dbserver.errors import Refused
+from kingbus_node.dbserver.facts.access import AccessMode, read_access
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.copies.dump import Dump
+from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
+from kingbus_node.jobs.copies.history import History, check_archive_history, describe_unproven
+from kingbus_node.jobs.copies.loading.outline import DumpOutline
+from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
+from kingbus_node.jobs.copies.tool_output import ToolOutput
+from kingbus_node.source.metadata import source_identity
+from kingbus_node.store.errors import StoreError
+from kingbus_node.store.state import LogState
+from kingbus_node.util.addresses import Address
+
+
+class _Moment(NamedTuple):
+    """GTIDs of a server, and a time by which it had them, in its own Unix seconds."""
+
+    gtids: ExecutedSet
+    clock: float
+
+
+class _Running(NamedTuple):
+    """A backup that has started, and the least and the most GTIDs that its output has. Call `after` at the end."""
+
+    chunks: Iterator[bytes]
+    before: ExecutedSet
+    after: Callable[[], _Moment]
+    anchor: Anchor | None = None  # if those do not say what it has
+    dump: Dump | None = None
+
+
+def create_backup(
+    catalog: ArchiveCatalog,
+    login: Login,
+    address: Address,
+    command: str | None,
+    progress: Callable[[int], None],
+    warn: Callable[[str], None],
+) -> Backup:
+    """Store a dump of a server, or else the output of the shell command `command`. `progress` gets the bytes read so
+    far. Raises OperationError, ServerError, StoreError or OSError, and then leaves no backup.
+    """
+    end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
+    by_position = end.metadata.by_position
+    if by_position and command is not None:
+        raise OperationError(
+            "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs. Leave "
+            "out --command, to take a dump"
+        )
+    with contextlib.closing(login.connect(address)) as connection:
+        dialect = connection.dialect
+        if command is None:  # first, so that one refusal names all that is missing
+            check_privileges(
+                read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
+            )
+        check_copyable(connection, address, by_position=by_position)
+        identity = read_identity(connection)
+        gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
+        is_writable = read_access(connection).mode is AccessMode.READ_WRITE
+        filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
+    if by_position:
+        refuse_unless_source(address, identity, end)
+    else:
+        check_gtids(address, identity, gtids, end, is_replica=is_replica, is_writable=is_writable)
+    if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
+        warn(describe_unproven(address))
+    if filters:
+        warn(
+            f"{address} has the binlog filter {filters}. A restore leaves what that keeps out of the binlog as it is "
+            "in the backup. Remove the filter, and take a new backup."
+        )
+    running = _dump(catalog, end, login, address) if command is None else _command(command, login, address)
+    store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
+    try:
+        with running as output:
+            started, outline = time.time(), DumpOutline()
+            chunks = output.chunks if output.dump is None else outline.collect(output.chunks)
+            parts = store.write_parts(backup_id, _counted(chunks, progress))
+            after = output.after()
+        if not parts.bytes:
+            raise OperationError("the command wrote nothing: it must write the backup to its standard output")
+        fingerprint_parts = outline_parts = 0
+        if output.dump is not None:
+            assert output.dump.fingerprints is not None
+            fingerprint_parts = store.write_fingerprints(backup_id, output.dump.fingerprints).parts
+            if parts.parts > 1 and outline.unread_at is None:  # a single part is read as quickly
+                outline_parts = store.write_outline(backup_id, outline.encode()).parts
+            for warning in (*output.dump.warnings, *output.dump.omissions):
+                warn(warning)
+        is_ahead = not by_position and bool(compare(after.gtids, end).errant())
+        backup = Backup(
+            id=backup_id,
+            kind=BackupKind.DUMP if command is None else BackupKind.COMMAND,
+            flavor=dialect.flavor,
+            server=str(address),
+            server_version=dialect.version_text,
+            gtids_before=output.before.to_json(),
+            gtids_after=after.gtids.to_json(),
+            started=started,
+            finished=time.time(),
+            archive=catalog.parts[-1].name,
+            history=end.metadata.reset_file,
+            position="" if output.anchor is None else str(output.anchor.position),
+            file_created=0 if output.anchor is None else output.anchor.created,
+            fingerprint_parts=fingerprint_parts,
+            outline_parts=outline_parts,
+            binlog_filters=filters,
+            ahead_from=end.index + 1 if is_ahead else 0,
+            server_name=identity.name,
+            server_clock=after.clock,
+            **parts._asdict(),
+        )
+        store.commit(backup)
+    except BaseException:
+        with contextlib.suppress(StoreError, OSError):  # the account may not be allowed to; `prune` then does it
+            store.delete(backup_id)
+        raise
+    return backup
+
+
+def check_gtids(
+    address: Address,
+    identity: ServerIdentity,
+    server: ServerGtids,
+    end: LogState,
+    *,
+    is_replica: bool,
+    is_writable: bool,
+) -> None:
+    """Raise OperationError if the archive, which ends at `end`, will never reach a server's GTIDs, or knows it as a
+    filtered replica. A writable server that is only ahead passes: it may have been promoted a moment ago.
+    """
+    gtids = server.data_position(is_replica=is_replica)
+    if gtids.flavor is not end.flavor:
+        raise OperationError(f"{address} runs {gtids.flavor}, but the archive has {end.flavor or 'no'} binlogs")
+    if filtered := find_filtered(end.metadata, identity.key):
+        raise OperationError(f"{address} {filtered.describe('Use another server')}", Reason.FILTERED)
+    source = ServerIdentity(end.metadata.source.server_id, end.metadata.source.server_uuid)
+    # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
+    errant = compare(server.executed, end).errant().written_by(identity.name)
+    if errant and identity.name != source.name and (is_replica or not is_writable):
+        raise OperationError(
+            f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
+            "may differ from the source. Use another server, or see docs/reference/backups.md#dumps"
+        )
+    comparison = compare(gtids, end)
+    beyond = comparison.errant()
+    if comparison.has_diverged() and beyond.writers() != {source.name}:
+        raise OperationError(
+            f"{address} has {beyond}, which the archive went on without: it is not the source of this archive or one "
+            "of its replicas. Check --from and archive.url"
+        )
+    if not gtids and end.executed:
+        raise OperationError(f"{address} has no GTIDs, so it has none of this archive's transactions. Check --from")
+    if end.metadata.may_lack_anonymous(gtids):
+        raise OperationError(
+            f"{address} has no GTID that follows the source's transactions without one, so it may lack them. Use the "
+            "source, or wait until this server has caught up"
+        )
+
+
+def _binlog_filters(server: Queries) -> str:
+    """Return the server's binlog filters as text; '' if it has none, or the account may not see them."""
+    try:
+        status = read_binlog_status(server)
+    except Refused:  # on MariaDB, BINLOG MONITOR is only advised
+        return ""
+    return "" if status is None else ", ".join(f"{name}={value}" for name, value in status.filters.items())
+
+
+def _read_clock(server: Queries) -> float:
+    # NOW() would be ambiguous in the hour that a change from summer time repeats.
+    return int(server.required_value("SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))")) / 1e6
+
+
+@contextlib.contextmanager
+def _dump(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address) -> Iterator[_Running]:
+    with Dump(login, address, by_position=end.metadata.by_position) as dump:
+        with contextlib.closing(login.connect(address)) as connection:
+            moment = _Moment(dump.gtids, _read_clock(connection))
+        anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)
+        if anchor is not None:
+            check_archive_history(catalog, end, login, address)  # again: the server may have been reset since
+        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: moment, anchor, dump)
+
+
+@contextlib.contextmanager
+def _command(command: str, login: Login, address: Address) -> Iterator[_Running]:
+    def now() -> _Moment:
+        with contextlib.closing(login.connect(address)) as connection:
+            return _Moment(read_data_position(connection), _read_clock(connection))
+
+    if (bash := shutil.which("bash")) is None:
+        raise OperationError("--command needs bash in PATH, to notice a failure in any stage of a pipeline")
+    before = now().gtids
+    process = subprocess.Popen(
+        [bash, "-e", "-o", "pipefail", "-c", command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, process_group=0
+    )
+    with ToolOutput("the command", process, group=True) as output:
+        yield _Running(output.chunks(PART_BYTES), before, now)
+
+
+def _counted(chunks: Iterator[bytes], progress: Callable[[int], None]) -> Iterator[bytes]:
+    total = 0
+    for chunk in chunks:
+        total += len(chunk)
+        progress(total)
+        yield chunk

@@ -1,0 +1,120 @@
+"""Match a table's definition with its row events, and refuse a table whose changes cannot be undone."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+from kingbus_node.binlog.invert import MappedTable
+from kingbus_node.binlog.table_map import Column, ColumnType
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.facts.tables import JsonFormat, TableColumn, TableDefinition, read_json_format, read_table
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.recovery.inversion.forms import Field
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+
+_T = ColumnType
+_LOGGED_AS: Final = {
+    _T.TINY: "tinyint",
+    _T.SHORT: "smallint",
+    _T.INT24: "mediumint",
+    _T.LONG: "int",
+    _T.LONGLONG: "bigint",
+    _T.TIMESTAMP2: "timestamp",
+    _T.DATETIME2: "datetime",
+    _T.TIME2: "time",
+    **{kind: kind.name.lower() for kind in (_T.FLOAT, _T.DOUBLE, _T.DECIMAL, _T.DATE, _T.YEAR, _T.BIT)},
+    **{kind: kind.name.lower() for kind in (_T.ENUM, _T.SET, _T.JSON)},
+}
+"""The DATA_TYPE of the columns that are not strings of bytes."""
+
+
+@dataclass(frozen=True, slots=True)
+class MatchedTable:
+    """A table that has the columns of its events, and whose rows can be changed inside a transaction."""
+
+    name: TableName
+    definition: TableDefinition
+    fields: Sequence[Field]
+    index: str  # the name of a unique key by which its rows can be found; '' if it has none
+    key: Sequence[Field]
+    depends_on_time_zone: bool  # MariaDB computes a stored column from a TIMESTAMP, and does not log its old value
+
+    @classmethod
+    def read(
+        cls,
+        server: Queries,
+        maps: Mapping[MappedTable, Transaction],
+        searched: Collection[str] = (),
+        *,
+        compares_json_sizes: bool = True,
+    ) -> Self:
+        """Describe one table, given each way in which events describe it, and the first transaction to do so.
+        `searched`: the columns, in lower case, by which rows are looked up, beside those of unique keys.
+
+        Raises CannotUndoError and ServerError.
+        """
+        mapped, transaction = next(iter(maps.items()))
+        name = mapped.map.name
+        definition = _checked_definition(server, name, transaction)
+        columns, indexes = definition.columns, definition.unique_indexes
+        for described, user in maps.items():
+            _check_columns(described, columns, sum(index.is_hash for index in indexes), user)
+        searched = {*searched, *(column for index in indexes if index.is_usable for column in index.columns)}
+        json = read_json_format(server) if any(column.type == "json" for column in columns) else JsonFormat()
+        json = json._replace(has_size=json.has_size and compares_json_sizes)
+        fields = {
+            column.name.lower(): _field(position, column, mapped, json, is_searched=column.name.lower() in searched)
+            for position, column in enumerate(columns)
+            if not column.is_virtual and not any(position in described.absent for described in maps)
+        }
+        index = next((index for index in indexes if index.finds_rows and fields.keys() >= set(index.columns)), None)
+        key = [] if index is None else [fields[column] for column in index.columns]
+        return cls(
+            name, definition, list(fields.values()), index.name if index else "", key, _depends_on_time_zone(columns)
+        )
+
+
+def _checked_definition(server: Queries, name: TableName, transaction: Transaction) -> TableDefinition:
+    table = read_table(server, name)
+    if table is None:
+        raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which does not exist now")
+    if table.kind != "BASE TABLE":
+        raise transaction.cannot_undo(Obstacle.TABLE_TYPE, f"changed {name}, whose type is {table.kind}")
+    if table.engine != "InnoDB":
+        raise transaction.cannot_undo(
+            Obstacle.NON_TRANSACTIONAL, f"changed {name}, which is {table.engine}, not InnoDB"
+        )
+    return table
+
+
+def _depends_on_time_zone(columns: Sequence[TableColumn]) -> bool:
+    """Return whether a stored column that images may lack is computed from a TIMESTAMP, directly or not."""
+    local = [column for column in columns if column.type == "timestamp"]
+    for source in local:  # the list grows
+        name = quote_name(source.name).lower()
+        local += [column for column in columns if name in column.formula.lower() and column not in local]
+    return any(not column.is_always_logged and not column.is_virtual for column in local)
+
+
+def _check_columns(mapped: MappedTable, columns: Sequence[TableColumn], hidden: int, transaction: Transaction) -> None:
+    """Check that the events have `columns`, followed by that many `hidden` ones."""
+    name = mapped.map.name
+    if len(mapped.map.columns) != len(columns) + hidden or not all(map(_is_same, mapped.map.columns, columns)):
+        raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
+    if any(position in mapped.absent and column.is_always_logged for position, column in enumerate(columns)):
+        raise transaction.cannot_undo(Obstacle.ROW_IMAGE, f"changed {name} while binlog_row_image was not FULL")
+
+
+def _is_same(logged: Column, column: TableColumn) -> bool:
+    kind = column.type if column.type in _LOGGED_AS.values() else None
+    return _LOGGED_AS.get(logged.type) == kind and logged.name in (None, column.name)
+
+
+def _field(position: int, column: TableColumn, mapped: MappedTable, json: JsonFormat, *, is_searched: bool) -> Field:
+    logged = replace(mapped.map.columns[position], unsigned=column.unsigned, members=())
+    padded_to = logged.width if column.charset == "binary" else 0
+    return Field(position, column.name, logged, column.charset, padded_to, is_searched, json)

@@ -1,0 +1,265 @@
+"""Read transactions from their events: what each changed, and whether its events are enough to undo it. No I/O."""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, changed_tables
+from kingbus_node.binlog.checksum import has_valid_crc
+from kingbus_node.binlog.constants import (
+    CHECKSUM_LENGTH,
+    GTID_EVENTS,
+    HEADER_LENGTH,
+    MAX_EVENT,
+    ChecksumAlgorithm,
+    EventType,
+    Flavor,
+    type_name,
+)
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.event import FormatDescription, MariadbGtidEvent, gtid_text
+from kingbus_node.binlog.invert import MappedTable, PartialJsonError, RowChange, RowRun, read_run
+from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
+from kingbus_node.binlog.stream import EventBlock, LargeEvent, Reader, split_events, unpack_payload
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, ColumnType, TableMap, mapped_name
+from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
+from kingbus_node.jobs.recovery.inversion.maintenance import changes_no_data
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+
+_E = EventType
+BETWEEN_TRANSACTIONS: Final = frozenset(
+    (_E.ROTATE, _E.STOP, _E.PREVIOUS_GTIDS, _E.GTID_LIST, _E.BINLOG_CHECKPOINT, _E.START_ENCRYPTION)
+) | {_E.HEARTBEAT, _E.HEARTBEAT_V2}
+_COMMENTS: Final = frozenset((_E.ROWS_QUERY, _E.ANNOTATE_ROWS, _E.IGNORABLE))
+_STATEMENT_CONTEXT: Final = frozenset((_E.INTVAR, _E.RAND, _E.USER_VAR, _E.BEGIN_LOAD_QUERY, _E.APPEND_BLOCK))
+_OLD_TEMPORAL: Final = (ColumnType.TIME, ColumnType.DATETIME, ColumnType.TIMESTAMP)  # a map omits their fractions
+_VERBS: Final = {ChangeKind.INSERT: "inserted", ChangeKind.UPDATE: "updated", ChangeKind.DELETE: "deleted"}
+_KEYWORDS: Final = re.compile(
+    r"""\s* (?: (CREATE|ALTER|DROP) (?: `[^`]*` | [^`(] ){1,99}?
+                \b (TABLE|DATABASE|SCHEMA|INDEX|VIEW|SEQUENCE|TRIGGER|PROCEDURE|FUNCTION|EVENT|USER|ROLE)
+              | (XA) \s ([A-Z]+) | ([A-Z]+) ) \b""",
+    re.IGNORECASE | re.VERBOSE,
+)
+
+
+@dataclass(slots=True)
+class Transaction:
+    """A transaction in a binlog. `changes` is filled by a reader that keeps them in memory, up to a `refusal`."""
+
+    gtid: str  # '' if it has none
+    format_description: bytes  # the event that began its file
+    changes: list[RowChange] = field(default_factory=list)
+    refusal: CannotUndoError | None = None
+    counts: Counter[tuple[TableName, ChangeKind]] = field(default_factory=Counter)
+    statements: dict[str, None] = field(default_factory=dict)  # the kinds of statement that were logged as text
+    tables: dict[TableName, None] = field(default_factory=dict)  # the wanted ones that it names, in any way
+    maps: dict[MappedTable, None] = field(default_factory=dict)  # the ways in which its rows describe those
+    is_prepared: bool = False  # by XA PREPARE: a later transaction commits it or rolls it back
+
+    @property
+    def may_change_data(self) -> bool:
+        return bool(self.changes) or self.refusal is not None
+
+    def describe(self) -> str:
+        """Return a line with the tables and their numbers of rows. It has no values, since those may be secret."""
+        parts = [*self.statements, *describe_counts(self.counts)]
+        return "; ".join(parts) or ("unknown changes" if self.refusal else "no changes")
+
+    def cannot_undo(self, obstacle: Obstacle, reason: str) -> CannotUndoError:
+        """Return a refusal that names this transaction. `reason` continues a sentence about it."""
+        return CannotUndoError(f"{self.gtid or 'a transaction without a GTID'} {reason}", obstacle)
+
+
+def describe_counts(counts: Mapping[tuple[TableName, ChangeKind], int]) -> list[str]:
+    """Return a phrase for each table, such as "shop.orders: 517 deleted"."""
+    tables: dict[TableName, list[str]] = {}
+    for (table, kind), rows in counts.items():
+        tables.setdefault(table, []).append(f"{rows:,} {_VERBS[kind]}")
+    return [f"{table}: {', '.join(phrases)}" for table, phrases in tables.items()]
+
+
+def single_events(chunks: Iterable[bytes | EventBlock]) -> Iterator[bytes | LargeEvent]:
+    """Yield each event. The chunks may end anywhere. Raises BinlogError."""
+    for item in split_events(chunks):
+        if isinstance(item, LargeEvent):
+            yield item
+        else:
+            yield from (item.data[start:end] for start, end in item.spans())
+
+
+class TransactionReader(ABC):
+    """Reads events, which start with a FORMAT_DESCRIPTION, into `transactions`. A subclass stores the rows.
+
+    Methods raise BinlogError if an event is damaged or a transaction is incomplete.
+    """
+
+    def __init__(self, max_event: int = MAX_EVENT) -> None:
+        """An event of more than `max_event` bytes is not held in memory, and refuses its transaction."""
+        self.transactions: list[Transaction] = []
+        self._max_event = max_event
+        self._format = b""
+        self._flavor, self._checksum = Flavor.MYSQL, False
+        self._open: Transaction | None = None
+        self._begun = False  # the open transaction needs a commit, and does not end with its first statement
+        self._definitions: dict[bytes, bytes] = {}  # by table id
+        self._tables: dict[bytes, MappedTable] = {}  # by definition
+
+    @abstractmethod
+    def _keep(self, transaction: Transaction, run: RowRun) -> None:
+        """Store the changes of one event."""
+
+    @abstractmethod
+    def _wants(self, table: TableName) -> bool:
+        """Return whether the changes of a table are to be undone. `ANY_TABLE` stands for accounts and the like."""
+
+    @abstractmethod
+    def _add_xa(self, transaction: Transaction, statement: bytes) -> None:
+        """Judge an XA statement."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the last transaction still lacks its end."""
+        return self._open is not None
+
+    def add(self, item: bytes | LargeEvent) -> None:
+        event = self._whole(item, CHECKSUM_LENGTH if self._checksum else 0)
+        if not event:
+            return
+        code = event[4]
+        if code == _E.FORMAT_DESCRIPTION:
+            description = FormatDescription.parse(event)
+            self._format, self._flavor = event, description.flavor
+            self._checksum = description.checksum is ChecksumAlgorithm.CRC32
+        elif code in BETWEEN_TRANSACTIONS:
+            return
+        elif not self._format:
+            raise BinlogError(f"expected a FORMAT_DESCRIPTION event first, found {type_name(code)}")
+        elif self._checksum and not has_valid_crc(event):
+            raise BinlogError(f"expected a valid checksum, found a damaged event of type {type_name(code)}")
+        elif code in GTID_EVENTS:
+            self.expect_end()
+            self._start(gtid_text(event, self._checksum) or "")
+            self._begun = code == _E.MARIADB_GTID and not MariadbGtidEvent.parse(event, self._checksum).standalone
+        else:
+            self._add_content(event[:-CHECKSUM_LENGTH] if self._checksum else event)
+
+    def _whole(self, item: bytes | LargeEvent, trailer: int) -> bytes:
+        """Return an event's bytes. One that is too large for that is dealt with here, and gives none."""
+        if not isinstance(item, LargeEvent):
+            return item
+        if item.size <= self._max_event or self._open is None:
+            return item.reader.read(item.size)
+        if item.head[4] == _E.TRANSACTION_PAYLOAD:
+            self._add_payload(Reader(item.reader.chunks(item.size - trailer)))
+        elif item.head[4] not in _COMMENTS:
+            definition = self._definitions.get(item.head[TABLE_ID]) if item.head[4] in ROW_EVENTS else None
+            if definition is None or self._wants(mapped_name(definition)):
+                self._refuse(self._open, Obstacle.TOO_LARGE, f"has a row of more than {self._max_event >> 20} MiB")
+        return b""
+
+    def _add_payload(self, payload: Reader) -> None:
+        for item in single_events(unpack_payload(payload)):
+            if event := self._whole(item, 0):
+                self._add_content(event)
+
+    def expect_end(self) -> None:
+        if self._open is not None:
+            raise BinlogError(f"expected the end of transaction {self._open.gtid}, found only a part of it")
+
+    def _start(self, gtid: str) -> Transaction:
+        self._open, self._definitions = Transaction(gtid, self._format), {}
+        self.transactions.append(self._open)
+        return self._open
+
+    def _add_content(self, event: bytes) -> None:
+        code, transaction = event[4], self._open
+        if code == _E.INCIDENT:  # MariaDB gives it no GTID
+            self._refuse(transaction or self._start(""), Obstacle.UNSUPPORTED_EVENT, "stands for unlogged changes")
+            self._open = transaction if self._begun else None
+        elif transaction is None:
+            raise BinlogError(f"expected the GTID event of a transaction, found {type_name(code)}")
+        elif code == _E.TRANSACTION_PAYLOAD:
+            self._add_payload(Reader([event]))
+        elif code == _E.TABLE_MAP:
+            self._definitions[event[TABLE_ID]] = event[DEFINITION_AT:]
+        elif code in ROW_EVENTS:
+            self._add_rows(transaction, event)
+        elif code in STATEMENT_EVENTS:
+            self._add_statement(transaction, Statement.read(Reader([event])))
+        elif code in (_E.XID, _E.XA_PREPARE):
+            transaction.is_prepared = code == _E.XA_PREPARE and not event[HEADER_LENGTH]  # or it has only one phase
+            self._open = None
+        elif code not in _COMMENTS | _STATEMENT_CONTEXT:
+            self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has an unsupported event: {type_name(code)}")
+
+    def _add_statement(self, transaction: Transaction, statement: Statement) -> None:
+        # The server writes these statements itself, so their spelling is fixed.
+        text = statement.data
+        if text == b"BEGIN":
+            self._begun = True
+        elif text == b"ROLLBACK" or text.startswith(b"ROLLBACK TO "):
+            self._refuse(transaction, Obstacle.NON_TRANSACTIONAL, "has a ROLLBACK that could not undo all its changes")
+        elif text.startswith(b"XA "):
+            self._begun |= text.startswith(b"XA START")
+            transaction.statements[_keywords(statement)] = None
+            self._add_xa(transaction, text)
+        elif text != b"COMMIT" and not text.startswith(b"SAVEPOINT "):
+            changes = changed_tables(statement)
+            named = [change.table for change in changes if change.table != ANY_TABLE]
+            transaction.tables |= dict.fromkeys(filter(self._wants, named))
+            tables = ", ".join(map(str, named))
+            summary = _keywords(statement) + (f" on {tables}" if tables else "")
+            transaction.statements[summary] = None
+            if any(change.kinds[0] is not ChangeKind.DDL for change in changes):
+                self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
+            elif not changes_no_data(statement) and any(map(self._wants, named or [ANY_TABLE])):
+                self._refuse(transaction, Obstacle.DDL, f"is DDL or another statement without row events ({summary})")
+        if text in (b"COMMIT", b"ROLLBACK") or not self._begun:
+            self._open = None
+
+    def _add_rows(self, transaction: Transaction, event: bytes) -> None:
+        definition = self._definitions.get(event[TABLE_ID])
+        if definition is None:
+            raise BinlogError(f"expected a TABLE_MAP event before the rows of {transaction.gtid}, found none")
+        name = mapped_name(definition)
+        if not self._wants(name):
+            return
+        transaction.tables[name] = None
+        try:
+            if definition not in self._tables:
+                self._tables[definition] = MappedTable(definition, TableMap.parse(definition, self._flavor))
+            table = self._tables[definition]
+            if any(column.type in _OLD_TEMPORAL for column in table.map.columns):
+                raise BinlogError("a time column has the format of MySQL 5.5")
+            transaction.counts[name, ROW_EVENTS[event[4]]] += self._read_rows(transaction, table, event)
+        except BinlogError as error:
+            self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has rows of {name} that cannot be read: {error}")
+
+    def _read_rows(self, transaction: Transaction, table: MappedTable, event: bytes) -> int:
+        """Keep the rows of an event, if they can still be of use, and return their number."""
+        if transaction.refusal is None:
+            try:
+                run = read_run(table, event, self._flavor)
+            except PartialJsonError:
+                reason = f"logged a partial update of a JSON value in {table.map.name}"
+                self._refuse(transaction, Obstacle.PARTIAL_JSON, reason)
+            else:
+                transaction.maps[run.table] = None
+                self._keep(transaction, run)
+                return run.rows
+        return RowCounter(table.map).count(event)
+
+    @staticmethod
+    def _refuse(transaction: Transaction, obstacle: Obstacle, reason: str) -> None:
+        transaction.refusal = transaction.refusal or transaction.cannot_undo(obstacle, reason)
+
+
+def _keywords(statement: Statement) -> str:
+    """Return a statement's verb, and the kind of its object. The rest may have a password."""
+    found = _KEYWORDS.match(statement.text)
+    return " ".join(filter(None, found.groups())).upper() if found else "a statement"

@@ -1,0 +1,107 @@
+"""Chooses what ``backup verify`` proves: the backup to load, and the one to whose position it is replayed."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from kingbus_node.archive.backups import Backup, BackupKind
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup, covers, list_backups, position_of
+from kingbus_node.archive.verify import Range
+from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+from kingbus_node.source.abandoned import with_abandoned
+
+_TO_TRY: Final = (BackupState.USABLE, BackupState.UNLOADABLE)  # only another verification clears the second
+_POLL_INTERVAL: Final = 1.0
+
+
+class BackupChain(NamedTuple):
+    """Two dumps, or one twice, and the log that ends at the second. The receiver closes `restore`."""
+
+    first: Backup
+    last: Backup
+    restore: Restore
+
+    @property
+    def is_single(self) -> bool:
+        return self.first.id == self.last.id
+
+
+class _Candidate(NamedTuple):
+    backup: Backup
+    binlogs: Range
+    listed: ListedBackup
+
+
+def await_backups(catalog: ArchiveCatalog, patience: float, wait: Callable[[float], None]) -> list[ListedBackup]:
+    """List the backups, once the archive has reached the newest, or that is `patience` seconds old. `wait` takes
+    seconds. Raises StoreError.
+    """
+    deadline = time.monotonic() + patience
+    while True:
+        listed = list_backups(catalog)
+        newest = listed[-1].backup if listed and listed[-1].state is BackupState.AHEAD else None
+        if newest is None or time.time() > newest.finished + patience or time.monotonic() > deadline:
+            return listed
+        wait(_POLL_INTERVAL)
+        catalog.clear_cache()
+
+
+def choose_chain(
+    catalog: ArchiveCatalog,
+    listed: Sequence[ListedBackup],
+    wanted: str | None,
+    open_restore: Callable[[RestoreTarget], Restore],
+) -> BackupChain:
+    """Return the chain that ends at the newest dump with fingerprints, or that begins with the backup `wanted`. A dump
+    stands alone if the binlogs connect it with no other. Raises OperationError and StoreError.
+    """
+
+    def restore_to(dump: _Candidate) -> Restore:
+        return open_restore(RestoreTarget(position=position_of(catalog, dump.backup, dump.binlogs)))
+
+    dumps = [
+        _Candidate(item.backup, item.range, item)
+        for item in listed
+        if item.state in _TO_TRY and item.backup and item.range and item.backup.kind is BackupKind.DUMP
+    ]
+    with_fingerprints = [dump for dump in dumps if dump.backup.has_fingerprints]
+    firsts = [dump for dump in dumps if wanted in (None, dump.backup.id)]
+    if not firsts:
+        raise _nothing_to_verify(listed, wanted)
+    if wanted is None:
+        alone = last = (with_fingerprints or dumps)[-1]
+    else:
+        (alone,) = firsts
+        later = (dump for dump in with_fingerprints if dump.backup.id > wanted and dump.binlogs is alone.binlogs)
+        last = next(later, alone)
+    restore = restore_to(last)
+    # A replica that commits in another order than the log can have GTIDs that no position of the log has.
+    gtids = with_abandoned(last.backup.at_most, restore.state)
+    if last.backup.anchor is not None or compare(gtids, restore.state).has_reached():
+        for first in reversed(firsts):
+            if first.backup.id < last.backup.id and covers(first.listed, restore.state):
+                return BackupChain(first.backup, last.backup, restore)
+    if alone is not last:
+        restore.close()
+        restore = restore_to(alone)
+    return BackupChain(alone.backup, alone.backup, restore)
+
+
+def _nothing_to_verify(listed: Sequence[ListedBackup], wanted: str | None) -> OperationError:
+    named = [item for item in listed if wanted in (None, item.id)]
+    if not named:
+        missing = "the archive has no backup: take one with `kingbus backup create`"
+        return OperationError(
+            missing if wanted is None else f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP
+        )
+    problem = named[-1].problem or "it is not an SQL dump"
+    others = ", nor can an older one" if named[:-1] else ""
+    return OperationError(
+        f"backup {named[-1].id} cannot be verified{others}: {problem}. See `kingbus backup list`", Reason.BACKUP
+    )

@@ -1,0 +1,101 @@
+"""Chooses the dump that ``restore --into`` loads: from the archive, or a file."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from pathlib import Path
+
+from kingbus_node.archive.backups import Backup, is_backup_id
+from kingbus_node.archive.usable_backups import ListedBackup, covers
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.copies.accounts import check_series
+from kingbus_node.jobs.copies.backups import choose_backup, unusable
+from kingbus_node.jobs.copies.dump_file import DumpFile
+from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start, has_passed
+from kingbus_node.source.abandoned import with_abandoned
+
+
+class PartialDump(SqlDump):
+    """A dump with only some of the data that its GTIDs claim, which the user has accepted."""
+
+
+def choose_dump(
+    restore: Restore, session: DbaSession, wanted: str | None, skipped: Collection[str], *, accept_partial: bool
+) -> tuple[SqlDump, ReplayStart]:
+    """Return the `wanted` backup, or the newest dump that has none of the `skipped` GTIDs and leads to the target, and
+    the start of its replay. Raises OperationError and StoreError.
+    """
+    if wanted is not None and not is_backup_id(wanted):
+        if restore.state.metadata.by_position:
+            raise OperationError(
+                f"the source had no GTIDs at the target, so nothing proves that {wanted} is of the archive's history. "
+                "Use a backup that `kingbus backup create` took",
+                Reason.BACKUP,
+            )
+        file = DumpFile.inspect(Path(wanted), session.dialect.flavor, session.tick)
+        if () < file.version < (8,):  # an older server may well load a later one's file
+            check_series(session, wanted, file.version, Reason.BACKUP)
+        start = _start(restore, file.gtids, wanted, skipped)
+        _check_contents(session, file, accept_partial=accept_partial)
+        kind = PartialDump if file.partial else SqlDump
+        return kind(file.path.name, file.size, None, file.chunks, file.version), start
+
+    def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
+        if item.range is None:
+            raise unusable(item)
+        if backup.anchor is None and restore.state.metadata.by_position:
+            raise OperationError(
+                f"backup {item.id} has only GTIDs, and the source had none at the target", Reason.BACKUP
+            )
+        if item.range[0].state.metadata.reset_file < restore.state.metadata.reset_file:
+            raise OperationError(
+                f"backup {item.id} is from before a reset of the log, and the target is after it. A time that both "
+                "histories have means the later one: for the earlier, give a GTID or a position",
+                Reason.BACKUP,
+            )
+        if not covers(item, restore.state):
+            raise OperationError(
+                f"backup {item.id} is newer than the target, or the binlogs between them have a break", Reason.BACKUP
+            )
+        gtids = with_abandoned(backup.at_most, restore.state)
+        return _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
+
+    if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
+    if not restore.state.metadata.by_position:
+        if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
+    return choose_backup(restore.catalog, session, wanted, find_start, if_none)
+
+
+def _check_contents(session: DbaSession, file: DumpFile, *, accept_partial: bool) -> None:
+    """Refuse a partial dump, whose GTIDs claim all of its server's data, and warn of one that may be partial."""
+    if file.partial and not accept_partial:
+        raise OperationError(
+            f"{file.path} is a partial dump: it {file.partial}. The server would have all of the source's GTIDs, but "
+            "only some of its data. Use a full dump, or to restore only that part, add --accept-differences",
+            Reason.BACKUP,
+        )
+    if file.partial:
+        session.observer.note(f"Warning: {file.path} is a partial dump: it {file.partial}.")
+    # Older servers keep stored programs in tables of the database mysql, which every full dump has.
+    if file.omitted_options and (file.partial or session.dialect.has_data_dictionary):
+        session.observer.note(
+            f"Warning: {file.path} seems to have been taken without {' and '.join(file.omitted_options)}, so it lacks "
+            "any that the source had."
+        )
+
+
+def _start(
+    restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str], at: FilePosition | None = None
+) -> ReplayStart:
+    start = find_replay_start(restore, gtids, name, skipped, at)
+    for gtid in skipped:
+        if has_passed(restore, start.position, gtid):
+            raise OperationError(
+                f"{name} already has {gtid}, so it cannot be left out. Use an older backup", Reason.SKIP
+            )
+    return start

@@ -1,0 +1,92 @@
+"""Works out which scheduled events were enabled on the source.
+
+A replica gives every event that a replicated statement creates or alters the status SLAVESIDE_DISABLED, whatever the
+statement says. So the source's status has to be read from the statements themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+
+from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
+from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange
+
+EventKey = tuple[str, str]
+"""An event's schema, and its name in lower case."""
+
+
+def event_states(
+    changes: Iterable[SchemaChange], before: Mapping[EventKey, bool | None] | None = None
+) -> dict[EventKey, bool | None]:
+    """Return whether each event that `changes` create or alter is enabled after them; None if that cannot be told.
+
+    `before`: the same for all the events that existed before the changes, if they are known.
+    """
+    events = _Events(before)
+    for change in changes:
+        with suppress(NotUnderstoodError):
+            events.apply(change.tokens())
+    return {key: state for key, state in events.states.items() if key in events.changed}
+
+
+class _Events:
+    """The events of a server, as statements change them."""
+
+    def __init__(self, before: Mapping[EventKey, bool | None] | None) -> None:
+        self.states = dict(before or {})
+        self.changed: set[EventKey] = set()
+        self._knows_all = before is not None
+        self._dropped: set[EventKey] = set()
+
+    def apply(self, tokens: Tokens) -> None:
+        verb, replaces = tokens.advance(), tokens.skip("OR", "REPLACE")
+        _skip_definer(tokens)
+        kind = tokens.advance()
+        if_not_exists = tokens.skip("IF") and tokens.skip("NOT")
+        tokens.skip("EXISTS")
+        if kind in ("DATABASE", "SCHEMA") and (verb == "DROP" or replaces):
+            schema = tokens.identifier()
+            self.states = {key: state for key, state in self.states.items() if key[0] != schema}
+        if kind != "EVENT":
+            return
+        key = _name(tokens)
+        if verb == "DROP":
+            self.states.pop(key, None)
+            self._dropped.add(key)
+            return
+        if if_not_exists and self._may_exist(key):
+            self.states.setdefault(key, None)
+        else:
+            previous = self.states.pop(key, None)
+            key, state = _after_options(tokens, key, verb == "CREATE" or previous)
+            self.states[key] = state
+        self.changed.add(key)
+
+    def _may_exist(self, key: EventKey) -> bool:
+        return key in self.states or not (self._knows_all or key in self._dropped)
+
+
+def _skip_definer(tokens: Tokens) -> None:
+    if tokens.skip("DEFINER") and tokens.skip("="):
+        tokens.advance()  # the user
+        if tokens.token.startswith("@") and tokens.advance() == "@":
+            tokens.advance()  # a quoted host is a token of its own
+        tokens.skip("(", ")")  # of CURRENT_USER()
+
+
+def _name(tokens: Tokens) -> EventKey:
+    schema, name = tokens.name()
+    return schema or "", (name or "").lower()
+
+
+def _after_options(tokens: Tokens, key: EventKey, state: bool | None) -> tuple[EventKey, bool | None]:
+    """Return the event's name and state after the clauses between its name and its body."""
+    while (word := tokens.find("RENAME", "ENABLE", "DISABLE", "DO")) not in ("DO", ""):
+        if word == "RENAME" and tokens.skip("TO"):
+            key = _name(tokens)
+        elif word == "ENABLE":
+            state = True
+        elif word == "DISABLE":
+            state = None if tokens.skip("ON") else False  # DISABLE ON SLAVE is the status that it has anyway
+    return key, state

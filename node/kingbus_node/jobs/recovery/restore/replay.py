@@ -1,0 +1,100 @@
+"""Takes a server through a restore's log, leaving out the transactions that are to be skipped."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.position import Position
+from kingbus_node.dbserver.comparison.compare import has_reached
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.channels import ChannelStatus
+from kingbus_node.jobs.copies.follow import Follower, position_goal
+from kingbus_node.jobs.recovery.restore.plan import RestorePlan
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import has_passed, locate
+from kingbus_node.jobs.recovery.restore.tables.selection import WHOLE_SERVER
+from kingbus_node.util.addresses import Address
+
+_CONNECT_TIMEOUT: Final = 20.0
+_RETRY_TIME: Final = 2.0  # after a failed attempt to connect
+_SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave it out too"
+_CANNOT_FILTER: Final = f"{WHOLE_SERVER}, if the table filter has stopped it"
+_TABLES_ADVICE: Final = {
+    1236: _CANNOT_FILTER,  # ER_SOURCE_FATAL_ERROR_READING_BINLOG
+    13114: _CANNOT_FILTER,  # the same, as MySQL 8 reports it
+    1146: "If that table is not one of the chosen, add it with --table",  # ER_NO_SUCH_TABLE
+    1449: (  # ER_NO_SUCH_USER
+        "A trigger needs its definer: create that account there after SET sql_log_bin = 0, and run this again"
+    ),
+}
+
+
+class Replay(Follower):
+    """One replay, through a channel that points at `listener`."""
+
+    def __init__(self, restore: Restore, session: DbaSession, plan: RestorePlan, listener: Address) -> None:
+        super().__init__(session, ReplicaChannel(session))
+        self._restore, self._plan, self._listener = restore, plan, listener
+        self._offsets: dict[str, int] = {}  # the bytes before each file
+        self._total = 0
+        with restore.open_reader() as reader:
+            for file in reader.files():
+                if file.id >= plan.start.file.id:
+                    self._offsets[file.name] = self._total
+                    self._total += file.end_pos
+
+    def run(self) -> None:
+        """Take the server to the target, and stop the channel. Raises OperationError, ServerError and StoreError."""
+        position = read_position(self._session)
+        for gtid in self._plan.skipped:
+            if not has_passed(self._restore, position, gtid):
+                self._skip(gtid)
+        self._replicate(self._plan.end if self._plan.start.at is None else position_goal(self._restore.state))
+
+    def _skip(self, gtid: str) -> None:
+        session = self._session
+        if not session.dialect.has_separate_position:
+            # An empty transaction. Without the binlog, MySQL 5.7 would not record it.
+            session.run("SET sql_log_bin = 1", f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT")
+            session.run("SET gtid_next = AUTOMATIC", "SET sql_log_bin = 0")
+            return
+        found = locate(self._restore, gtid)
+        assert found is not None
+        self._replicate(found.before, until=found.before)
+        # The channel is only stopped, so it keeps its temporary tables.
+        position = MariadbState.expect(read_position(session))
+        position.update(*MariadbGtid.parse(gtid))
+        session.run(f"SET GLOBAL {session.dialect.position_variable} = '{position}'")
+
+    def _replicate(self, goal: Position, until: MariadbState | None = None) -> None:
+        if has_reached(self._observe(goal)[1], goal):
+            return
+        self._channel.start(until)
+        self.wait(goal, receiver_ends=until is not None)
+        self._channel.stop()
+
+    def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
+        code, error = status.receiver_error
+        if idle > (_RETRY_TIME if code else _CONNECT_TIMEOUT) and not self._restore.readers():
+            cause = f"{error} (error {code})" if code else "no answer"
+            raise OperationError(
+                f"{self._session.address} cannot connect to this command at {self._listener}: {cause}. Name an address "
+                "of this machine that it can reach with --listen",
+                Reason.REPLICATION,
+            )
+
+    def _report(self, status: ChannelStatus, position: Position) -> None:  # noqa: ARG002
+        file, offset = status.applied
+        self._session.observer.progress("Replaying", min(self._total, self._offsets.get(file, 0) + offset), self._total)
+
+    def _sender_error(self) -> str:
+        return self._restore.last_error
+
+    def _advice(self, code: int) -> str | None:
+        if self._plan.tables is not None and code in _TABLES_ADVICE and not self._plan.skipped:
+            return _TABLES_ADVICE[code]
+        return _SKIP_ADVICE if self._plan.skipped else super()._advice(code)

@@ -1,0 +1,102 @@
+"""Keeps a server's scheduled events from running during a restore, and then gives them the source's status."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import takewhile
+from typing import Final
+
+from kingbus_node.binlog.executed import executed_from_json
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.events import REPLICATED, Event, list_events, set_enabled
+from kingbus_node.jobs.recovery.restore.event_states import EventKey, event_states
+from kingbus_node.jobs.recovery.restore.record import RestoreJournal
+from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange, schema_changes
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import find_replay_start, has_gtid
+from kingbus_node.store.errors import RetryLaterError
+
+_LOOK_BACK: Final = 4 << 30
+"""Bytes of binlogs before the backup that are searched for the status of an event, which a replica's dump lacks."""
+
+
+def read_events(session: DbaSession) -> list[tuple[str, str, bool | None]]:
+    """Return the server's events in the form of `RestoreJournal.events`."""
+    conditions = {True: "STATUS = 'ENABLED'", False: "STATUS = 'DISABLED'", None: REPLICATED}
+    return [
+        (*_key(event), state) for state, condition in conditions.items() for event in list_events(session, condition)
+    ]
+
+
+def disable_events(session: DbaSession) -> None:
+    """Disable all events: a restart of the server would turn its scheduler on again."""
+    for event in list_events(session, "STATUS = 'ENABLED'"):
+        set_enabled(session, event, enabled=False)
+
+
+def restore_events(
+    restore: Restore, session: DbaSession, journal: RestoreJournal, tick: Callable[[], None]
+) -> Iterator[str]:
+    """Give each event the status that it had at the target. Yield a note for each exception."""
+    states = {(schema, name): state for schema, name, state in journal.events or ()}
+    replicated = {(schema, name) for schema, name in journal.replayed_events}
+    replicated.update(map(_key, list_events(session, REPLICATED)))
+    if replicated:
+        # Setting an event's status erases the only sign that the replay touched it, which a later run needs.
+        journal.replayed_events = sorted(replicated)
+        session.run(journal.statement())
+        states = _states_at_target(restore, journal, states, replicated, tick)
+    # The source's scheduler disables an event after its last run, and does not log that.
+    last_run = "UNIX_TIMESTAMP(CONVERT_TZ(IFNULL(EXECUTE_AT, ENDS), TIME_ZONE, 'SYSTEM'))"
+    expired = list_events(session, f"{last_run} <= {restore.state.timestamp}")
+    for event in list_events(session, "STATUS <> 'ENABLED'"):
+        state = states.get(_key(event))
+        if state is None and _key(event) in replicated:
+            yield f"The status of the event {event.name} on the source is unknown, so it is left disabled."
+        elif state and event in expired:
+            yield f"The event {event.name} was due before the target, so it is left disabled."
+            set_enabled(session, event, enabled=False)
+        elif state or _key(event) in replicated:
+            set_enabled(session, event, enabled=bool(state))
+
+
+def _states_at_target(
+    restore: Restore,
+    journal: RestoreJournal,
+    before: dict[EventKey, bool | None],
+    replicated: set[EventKey],
+    tick: Callable[[], None],
+) -> dict[EventKey, bool | None]:
+    assert restore.state.executed is not None
+    position = executed_from_json(restore.state.executed.flavor, journal.start)
+    at = FilePosition.match(journal.position)
+    first = find_replay_start(restore, position, "the backup", journal.skipped, at).file
+
+    def is_in_backup(change: SchemaChange) -> bool:
+        if at is not None:
+            return at.reaches(change.end)
+        return not change.gtid or has_gtid(position, change.gtid)  # a replay by GTID starts after all that have none
+
+    with restore.open_reader() as reader:
+        earlier: dict[EventKey, bool | None] = {}
+        if None in before.values():
+            size, oldest = 0, first
+            for file in reversed([*takewhile(lambda file: file.id < first.id, reader.files())]):
+                if (size := size + file.size) <= _LOOK_BACK:
+                    oldest = file
+            try:
+                earlier = event_states(takewhile(is_in_backup, schema_changes(reader, oldest.start_index, tick)))
+            except RetryLaterError:
+                earlier = {}  # the restore does not need those binlogs, so they may be missing
+        known = {key: earlier.get(key) if state is None else state for key, state in before.items()}
+        changes = schema_changes(reader, first.start_index, tick)
+        replayed = (change for change in changes if not is_in_backup(change) and change.gtid not in journal.skipped)
+        changed = event_states(replayed, known)
+    # A statement that was not understood must not leave an event with its earlier status.
+    unchanged = {key: state for key, state in known.items() if key not in replicated or before[key] is None}
+    return unchanged | changed
+
+
+def _key(event: Event) -> EventKey:
+    return event.schema, event.event_name.lower()

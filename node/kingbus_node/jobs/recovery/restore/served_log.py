@@ -1,0 +1,345 @@
+"""Point-in-time recovery: serves archived binlogs without a cluster, fetching them on demand to limit disk use. The
+served log itself ends at the target, so a server cannot pass it, even if it restarts or resumes replication.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import shutil
+import threading
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.cache import ArchiveCache, unpack
+from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
+from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
+from kingbus_node.archive.positions import has_position
+from kingbus_node.archive.verify import arrival_time, format_time, replay
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.stream import CHUNK
+from kingbus_node.config.schema import ServeSettings
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget, StopPosition, TargetResolver, imports_at
+from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.serve.dump.mysql_start import writer_uuids
+from kingbus_node.serve.settings import ServeOptions
+from kingbus_node.serve.supervisor import NoSource, Supervisor
+from kingbus_node.source.gtid_gaps import gtid_list
+from kingbus_node.store.catalogue import CatalogueReader, FileInfo
+from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
+from kingbus_node.store.errors import CorruptLogError, PurgedError, RestoreError, RetryLaterError
+from kingbus_node.store.log import Log
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.reader import LogReader
+from kingbus_node.store.state import LogState
+from kingbus_node.store.stored_events import strip_framing
+from kingbus_node.util.addresses import Address
+
+_MAX_LAG: Final = 10_000
+"""The delay in milliseconds between an event and its arrival, above which `describe_end` reports both times."""
+
+
+class NotArchivedError(RestoreError):
+    """A target after the archive's end. The cluster may still upload it."""
+
+
+class ListenerAccount(NamedTuple):
+    """A login to a restore's listener, and the file or directory that has it."""
+
+    user: str
+    password: str
+    users_file: Path
+
+
+class Restore:
+    """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
+
+    def __init__(self, catalog: ArchiveCatalog, directory: Path, cache: int, target: RestoreTarget) -> None:
+        """Find `target` in the archive, and build the log that ends there in `directory`, which is emptied first.
+        `cache` limits the bytes of downloaded objects. Raises RestoreError, StoreError or OSError.
+        """
+        self.catalog = catalog
+        self._directory = directory
+        shutil.rmtree(directory, ignore_errors=True)
+        (directory / "log").mkdir(parents=True)
+        self._cache = ArchiveCache(directory / "log" / "archived", catalog, cache)
+        self._supervisor: Supervisor | None = None
+        newest = catalog.newest()
+        if newest is None:
+            raise RestoreError("the archive is empty")
+        self.end: StopPosition | None = None  # the stop position; None means the end of the archive
+        self.last_error = ""  # the last error in fetching from the archive for a server
+        self.cold: ColdObjectError | None = None
+        """The cold object that keeps older binlogs from being served, if there is one."""
+        self._lock = threading.Lock()
+        try:
+            self._log = self._build_log(target, newest)
+        except BaseException:
+            self._cache.close(wait=True)
+            raise
+        self.state: LogState = self._log.state  # the state at the end of the served log
+        self.last = self._last_data_index()  # the index of the last entry with binlog events
+
+    def serve(self, options: ServeOptions) -> Supervisor:
+        """Start serving, with the address and users in `options`."""
+        options = replace(
+            options, log_dir=self._log.directory, archive_cache=self._cache.directory, read_lease=None, finite=True
+        )
+        self._supervisor = Supervisor(options)
+        self._supervisor.start(NoSource(), self)
+        return self._supervisor
+
+    def describe_end(self) -> str:
+        """Return the time at which the restored log ends, as text: when its last entry reached the cluster, and also
+        when the source wrote it if that was much earlier. Raises StoreError.
+        """
+        obj = self.catalog.lookup(self.last)
+        arrived, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
+        return (
+            format_time(arrived)
+            if arrived - written < _MAX_LAG
+            else f"{format_time(written)} (received by the cluster at {format_time(arrived)})"
+        )
+
+    def open_reader(self) -> contextlib.closing[LogReader]:
+        """Return a reader of the served log, which fetches from the archive as it goes."""
+        return contextlib.closing(LogReader(self._log.directory, remote=self._cache))
+
+    def events_from(self, index: int, tick: Callable[[], None], offset: int = 0) -> Iterator[bytes]:
+        """Yield the log's events from an entry's `offset` to the target, in chunks. Raises StoreError."""
+        with self.open_reader() as reader, contextlib.closing(reader.cursor(index, offset)) as cursor:
+            while (block := cursor.read(CHUNK)) is not None:
+                tick()
+                yield strip_framing(block)
+
+    def readers(self) -> list[ReplicaReport]:
+        table = None if self._supervisor is None else self._supervisor.connections
+        return [] if table is None else [*table.replicas(), *table.disconnected_replicas()]
+
+    def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState]]:
+        """Yield, for each domain that MariaDB had deleted by the end, its last GTID and the GTID state before the first
+        file whose GTID_LIST omits it. Raises StoreError.
+        """
+
+        def without(last: MariadbGtid, file: FileInfo) -> MariadbState | None:
+            try:
+                listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self.last + 1))))
+                if listed is None or listed.newest(last.domain):
+                    return None
+                before = MariadbState.expect(reader.executed_at_file_start(file.id))
+            except RetryLaterError as error:
+                if not _is_unreadable(error):
+                    raise
+                return None
+            return before if before.newest(last.domain) == last else None
+
+        with self.open_reader() as reader:
+            files = [*reader.files()]
+            for last in MariadbState.expect(self.state.executed).position().values():
+                if newest := without(last, files[-1]):
+                    first = bisect_left(files, True, key=lambda file: bool(without(last, file)))
+                    yield last, without(last, files[first]) or newest
+
+    def domain_starts(self) -> Iterator[tuple[int, MariadbState]]:
+        """Yield each MariaDB domain, if there are several, with the GTID state at its first use. Raises StoreError."""
+
+        def has(domain: int, executed: ExecutedSet) -> bool:
+            return MariadbState.expect(executed).newest(domain) is not None
+
+        known = MariadbState.expect(self.state.executed).position()
+        with self.open_reader() as reader:
+            for domain in known if len(known) > 1 else ():
+                try:
+                    index = reader.first_entry_where(partial(has, domain))
+                    if index is not None:
+                        yield domain, MariadbState.expect(reader.state_after(index).executed)
+                except RetryLaterError as error:
+                    if not _is_unreadable(error):
+                        raise
+
+    def close(self) -> None:
+        """Stop serving, and delete the cache directory."""
+        if self._supervisor is not None:
+            self._supervisor.stop()
+        self._log.close()
+        self._cache.close(wait=True)
+        shutil.rmtree(self._directory, ignore_errors=True)
+
+    def _last_data_index(self) -> int:
+        last = self._log.last_index
+        while last > self._log.first_index and self._log.read(last).kind is not Kind.DATA:
+            last -= 1
+        return last
+
+    def wait_repaired(self, _entry: int, _seconds: float, /) -> bool:
+        """Return False: a restore has no other node to repair its log from."""
+        return False
+
+    def fetch(self, index: int, seconds: float) -> None:
+        """Fetch an entry from the archive. If its object is missing or corrupt, purge the log up to there: a replica
+        that needs the entry is then refused instead of waiting forever, and other replicas are still served.
+        """
+        try:
+            self._cache.fetch(index, seconds)
+        except RetryLaterError as error:
+            if not _is_lost(error):
+                self.last_error = f"{error}. Servers that need these binlogs wait and retry"
+                raise
+            with self._lock:
+                state = self._log.state
+                file = CatalogueReader(self._log.directory).first_file_from(index + 1, state.oldest_file, state.file_id)
+                if file is None:
+                    self.last_error = f"{error}. No server can reach the restore target: run `kingbus archive verify`"
+                    raise
+                self.last_error = f"{error}. Backups from before {file.name} are refused: run `kingbus archive verify`"
+                _append(self._log, self._log.purge_entry(file.id))
+            raise PurgedError(str(error)) from error
+
+    def _build_log(self, target: RestoreTarget, newest: ObjectMetadata) -> Log:
+        """Build a log that ends at the target."""
+        state = LogState.from_json(newest.snapshot)
+        try:
+            state = self._state_after(newest)
+        except ObjectError:
+            if target == RestoreTarget() or state.flavor is None:
+                raise
+        if state.flavor is None:
+            raise RestoreError("the archive holds no binlog yet")
+        try:
+            self.end = TargetResolver(self.catalog, state.flavor, newest.last, state.metadata.reset_file).find(target)
+        except RestoreError as error:
+            if _is_after(target, state):
+                raise NotArchivedError(str(error)) from error
+            raise
+        index, rest = self.end or (state.visible_index + 1, None)
+        found = self.catalog.entries(index if rest is not None else index - 1)
+        if found is None:
+            raise RestoreError(
+                "the binlogs just before the target are not in the archive: run `kingbus archive verify`"
+            )
+        obj, entries = _undo_purges(*found)
+        directory = self._directory / "log"
+        unpack(directory, obj if obj.last < index else obj.up_to(index - 1), entries)
+        log = Log.open(directory)
+        try:
+            if rest is not None:
+                _append(log, rest)
+            _append(log, Entry(Kind.STATE, meta=Meta(json=Metadata.writers.to(sorted(writer_uuids(state))))))
+            if imported := imports_at(target, log.state, state):  # only now is `log.state` that at the target
+                _append(log, Entry(Kind.STATE, meta=Meta(json=imported)))
+            self._choose_start(log)
+        except BaseException:
+            log.close()
+            raise
+        return log
+
+    def _state_after(self, obj: ObjectMetadata) -> LogState:
+        found = self.catalog.entries(obj.first)
+        state, problem = (None, f"the object with entry {obj.first} is gone") if found is None else replay(*found)
+        if state is None:
+            raise ObjectError(problem)
+        return state
+
+    def _choose_start(self, log: Log) -> None:
+        """Make `log` start at the oldest binlog file since the last log reset whose beginning is readable."""
+        log.set_remote(self._cache)
+        state = log.state
+        first = state.metadata.reset_file or 1
+
+        def before(index: int, _: int) -> Iterator[FileInfo]:
+            try:
+                yield from self.catalog.files_before(index, first)
+            except ColdObjectError as cold:
+                self.cold = cold
+            except ObjectError:
+                return
+
+        log.add_files(unlisted_files(log.directory, state, before))
+        for file in CatalogueReader(log.directory).range(first, state.file_id):
+            try:
+                self._cache.fetch(file.start_index)
+            except RetryLaterError as error:
+                if not _is_unreadable(error):
+                    raise
+                self.cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
+            else:
+                _append(log, log.purge_entry(file.id))
+                return
+        if self.cold is not None:
+            raise RestoreError(f"cannot read the start of the last binlog file of the restore: {self.cold}")
+        raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
+
+
+def one_time_account(directory: Path, user: str) -> ListenerAccount:
+    """Create an account with a random password in `directory`."""
+    account = ListenerAccount(user, secrets.token_hex(16), directory / "users")
+    account.users_file.mkdir()
+    (account.users_file / user).write_text(account.password)
+    return account
+
+
+def serve_options(serve: ServeSettings, address: Address, directory: Path, account: ListenerAccount) -> ServeOptions:
+    """Return the options for `Restore.serve`. They have the node's certificate if it is readable here."""
+    tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
+    return ServeOptions(
+        log_dir=directory,
+        keys_dir=directory / "keys",
+        users_file=account.users_file,
+        host=address.host,
+        port=address.port,
+        workers=1,
+        server_id=serve.server_id,
+        version=serve.advertised_version,
+        tls_certificate=serve.tls.cert if tls else None,
+        tls_key=serve.tls.key if tls else None,
+        # the node's users may need a client certificate
+        tls_ca=serve.tls.ca if account.users_file == serve.users_file else None,
+        tls_require=serve.tls.require,
+    )
+
+
+def _is_after(target: RestoreTarget, end: LogState) -> bool:
+    """Return whether the target is a position or a valid GTID that the archive lacks at its `end`."""
+    if target.position is not None:
+        return not has_position(end, target.position)
+    if end.flavor is None or end.executed is None:
+        return False
+    try:
+        return not parse_single_gtid(end.flavor, target.gtid)[1](end.executed)
+    except BinlogError:
+        return False
+
+
+def _is_lost(error: RetryLaterError) -> bool:
+    """Return whether a fetch failed because one archive object is missing or corrupt, while the store itself works."""
+    return isinstance(error.__cause__, ObjectError | CorruptLogError)
+
+
+def _is_unreadable(error: RetryLaterError) -> bool:
+    """Return whether a fetch failed because one archive object is missing, corrupt or in cold storage."""
+    return _is_lost(error) or isinstance(error.__cause__, ColdObjectError)
+
+
+def _undo_purges(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
+    """Return an archive object with its purge entries turned into no-ops, so that older binlogs can be restored."""
+    kept = bytearray()
+    for at, header in headers_in(entries):
+        if header.kind == Kind.PURGE:
+            kept += encode(Entry(Kind.NOOP), header.index, header.term, 0)[1]
+        else:
+            kept += entries[at : at + header.size]
+    return replace(obj, snapshot={**obj.snapshot, "oldest_file": 0, "first_index": 1}), bytes(kept)
+
+
+def _append(log: Log, entry: Entry) -> None:
+    log.append([prepare(entry).at(log.last_index + 1, log.last_term)])
+    log.sync()
+    log.commit(log.last_index)

@@ -1,0 +1,228 @@
+"""Decides whether a replay can take a copy at a given position to the restore target, and where that replay starts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+
+import numpy as np
+
+from kingbus_node.binlog.checksum import has_valid_crc
+from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.event import MariadbGtidEvent
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.scan import Events, event_of
+from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.serve.dump.mariadb_filter import Position
+from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
+from kingbus_node.serve.dump.mysql_start import check_discarded, find_start
+from kingbus_node.store.catalogue import FileInfo
+from kingbus_node.store.reader import LogReader
+from kingbus_node.wire.errors import MySQLError
+
+
+@dataclass(frozen=True, slots=True)
+class ReplayStart:
+    """Where a replay starts. `position` has the MariaDB domains that the copy has without naming them."""
+
+    position: ExecutedSet
+    file: FileInfo
+    at: FilePosition | None = None  # where the replay starts, if the GTIDs do not say what the copy has
+
+
+@dataclass(frozen=True, slots=True)
+class LocatedTransaction:
+    """A MariaDB transaction: its `place` in the order of the log, and the GTIDs `before` it."""
+
+    place: tuple[int, int]
+    before: MariadbState
+    starts_alter: bool
+
+
+def find_replay_start(
+    restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str] = (), at: FilePosition | None = None
+) -> ReplayStart:
+    """Return the start for a copy with `gtids`, which messages call `name`. `at` is its position, if it has one that
+    is known to be in this history, in the same range as the target. Raises OperationError and StoreError.
+    """
+    if beyond := compare(gtids, restore.state).errant():
+        raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
+    if at is not None:
+        return ReplayStart(gtids, _file_at(restore, at, name), at)
+    if restore.state.metadata.may_lack_anonymous(gtids):
+        raise _refusal(
+            f"the source wrote transactions without GTIDs before the target, and nothing tells which of them {name} "
+            "has. Restore into an empty server, from a backup that `kingbus backup create` took"
+        )
+    with restore.open_reader() as reader:
+        try:
+            if isinstance(gtids, GtidSet):
+                return _mysql_start(restore, reader, gtids, name, skipped)
+            return _mariadb_start(restore, reader, gtids, name)
+        except MySQLError as error:
+            if restore.cold is not None:
+                raise _refusal(f"{name} needs older binlogs: {restore.cold}. Or use a newer backup") from error
+            raise _refusal(
+                f"{name} has {str(gtids) or 'no GTIDs'}, and the archive has no unbroken binlogs from there to the "
+                "target. Use a newer backup: `kingbus archive verify` lists what can be restored"
+            ) from error
+
+
+def has_gtid(gtids: ExecutedSet, gtid: str) -> bool:
+    return parse_single_gtid(gtids.flavor, gtid)[1](gtids)
+
+
+def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
+    """Return whether a server at `position` has executed a transaction of the restore's log."""
+    if isinstance(position, GtidSet):
+        return has_gtid(position, gtid)
+    wanted = MariadbGtid.parse(gtid)
+    newest = position.newest(wanted.domain)
+    if newest is None or newest.server == wanted.server:
+        return position.has(wanted)
+    found = locate(restore, gtid)
+    return found is None or not found.before.has(newest)
+
+
+def replayed_events(restore: Restore, start: ReplayStart, tick: Callable[[], None]) -> Iterator[bytes]:
+    """Return the events of a replay, in chunks, perhaps with some that `replays` rules out. Raises StoreError."""
+    with restore.open_reader() as reader:
+        if start.at is not None:
+            index, offset = reader.locate(start.file.id, start.at.offset)
+        else:
+            # The file may be large, and the copy may have most of it.
+            first = reader.first_entry_where(partial(_is_past, start.position))
+            if first is None and restore.state.executed and not _is_past(start.position, restore.state.executed):
+                return iter(())
+            index, offset = start.file.start_index, 0
+            if first is not None and first > index:
+                index = reader.state_after(first - 1).open_index or first
+    return restore.events_from(index, tick, offset)
+
+
+def _is_past(position: ExecutedSet, executed: ExecutedSet) -> bool:
+    """Return whether the log, where it has `executed`, has a transaction that a server at `position` lacks."""
+    if isinstance(position, GtidSet):
+        return not position.covers(executed)
+    state = MariadbState.expect(executed)
+    return any(
+        (own := position.newest(domain)) is None or (state.has(own) and own != last)
+        for domain, last in state.position().items()
+    )
+
+
+def replays(restore: Restore, start: ReplayStart, skipped: Collection[str]) -> Callable[[str], bool]:
+    """Return a function that tells whether a transaction is applied. Give it the GTIDs of `replayed_events`, in order,
+    and '' for a transaction without one.
+    """
+    begun: set[int] = set()  # MariaDB's domains, in each of which all later transactions are replayed too
+
+    def is_applied(gtid: str) -> bool:
+        if gtid in skipped or not gtid:  # a replay by GTID starts after all that have none
+            return not gtid and start.at is not None
+        if isinstance(start.position, GtidSet):
+            return not has_gtid(start.position, gtid)
+        domain = MariadbGtid.parse(gtid).domain
+        if domain not in begun and not has_passed(restore, start.position, gtid):
+            begun.add(domain)
+        return domain in begun
+
+    return is_applied
+
+
+def locate(restore: Restore, gtid: str) -> LocatedTransaction | None:
+    """Find a MariaDB transaction. Return None if the log has no such transaction. Raises StoreError."""
+    wanted = MariadbGtid.parse(gtid)
+    with restore.open_reader() as reader:
+        index = reader.first_entry_where(lambda executed: MariadbState.expect(executed).has(wanted))
+        if index is None:
+            return None
+        earlier = reader.state_after(index - 1)
+        entry, state = reader.entry(earlier.open_index or index), MariadbState.expect(earlier.executed)
+    assert entry is not None
+    events = Events.gather(entry.payload, entry.packets)
+    for row in np.flatnonzero(events.type == EventType.MARIADB_GTID).tolist():
+        event = bytes(event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])])))
+        found = MariadbGtidEvent.parse(event, has_valid_crc(event))
+        if found.gtid == wanted:
+            return LocatedTransaction((index, row), state, found.starts_alter)
+        state.update(*found.gtid)
+    return None
+
+
+def _file_at(restore: Restore, at: FilePosition, name: str) -> FileInfo:
+    with restore.open_reader() as reader:
+        file = reader.file_by_name(at.file)
+    if file is None and restore.cold is not None:
+        raise _refusal(f"{name} needs older binlogs: {restore.cold}. Or use a newer backup")
+    if file is None or at.offset > file.end_pos:
+        raise _refusal(
+            f"{name} is at {at}, and the archive has no unbroken binlogs from there to the target. Use another backup: "
+            "`kingbus archive verify` lists what can be restored"
+        )
+    return file
+
+
+def _mysql_start(
+    restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]
+) -> ReplayStart:
+    abandoned = GtidSet.parse(restore.state.metadata.settings.accept_missing) - gtids - GtidSet.parse(",".join(skipped))
+    if abandoned:
+        raise _refusal(
+            f"a forced source switch gave up {abandoned}, which {name} lacks and which could overwrite newer rows. "
+            "Leave them out with --skip-gtid, or stop before the switch"
+        )
+    check_discarded(reader, gtids)
+    return ReplayStart(gtids, find_start(reader, gtids))
+
+
+def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, name: str) -> ReplayStart:
+    own = gtids.position()
+
+    def is_beyond(state: MariadbState) -> bool:
+        return not state.covers(MariadbState(own.values()))
+
+    def is_at(position: Iterable[MariadbGtid]) -> bool:
+        return all(own.get(gtid.domain) == gtid for gtid in position)
+
+    # A position lacks a deleted domain both before the domain's first use and after its deletion.
+    deleted = list(restore.deleted_domains())
+    unnamed = {last.domain for last, _ in deleted}
+    for last, before in deleted:
+        if last.domain in own:
+            continue
+        if is_beyond(before):
+            own[last.domain] = last
+        elif is_at(gtid for gtid in before.position().values() if gtid.domain not in unnamed):
+            raise _refusal(
+                f"cannot tell whether {name} has the transactions of the deleted domain {last.domain}. Use another "
+                f"backup, or if it has them, add {last} to the server's gtid_slave_pos"
+            )
+    # A source that was loaded from a dump has the rows of older domains, but lists a domain only once it writes to it.
+    for domain, then in restore.domain_starts():
+        if domain not in own and is_beyond(then):
+            raise _refusal(
+                f"the position of {name} lacks the older domain {domain}, whose rows would be applied twice. Add its "
+                "last GTID to the server's gtid_slave_pos"
+            )
+    for switch in restore.state.metadata.settings.forced:
+        missing, then = map(MariadbState.parse, switch)
+        for domain, last in missing.position().items():
+            if own.get(domain) != last and (domain not in own or then.has(own[domain])):
+                raise _refusal(
+                    f"a forced source switch gave up the GTIDs up to {last}, which could overwrite newer rows, and "
+                    f"{name} is from before it. Use a newer backup, or stop before the switch"
+                )
+    position = Position(own)
+    assume_forgotten_domains(reader, position)
+    return ReplayStart(MariadbState(position.gtids.values()), start_file(reader, position))
+
+
+def _refusal(message: str) -> OperationError:
+    return OperationError(message, Reason.POSITION)

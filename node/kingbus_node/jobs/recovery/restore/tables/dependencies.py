@@ -1,0 +1,313 @@
+"""Follows a source's schema through a backup's definitions and the log, and notes which table needs which.
+
+One table needs another if a filter that hides the other would stop the replay, or would leave the first with other rows
+than the source had. The answer errs towards too many tables, which only take time to restore.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import ChangeParser, Statement
+from kingbus_node.binlog.filtering.references import merged_tables
+from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
+from kingbus_node.binlog.tokens import NotUnderstoodError
+from kingbus_node.jobs.recovery.restore.tables.clauses import KeyClause, SqlText
+
+_ROW_CHANGES: Final = frozenset(ChangeKind) - {ChangeKind.DDL}
+_Changes = Mapping[TableName, Collection[ChangeKind]]
+
+
+class Need(Enum):
+    """The reasons why a table needs another. Each value is a sentence about the other, with a place for the first."""
+
+    PART = "{} cannot be opened without it"  # a sequence, or a part of a MERGE table
+    MERGE = "{} is a part of it"
+    MOVE = "a rename or an exchange moves rows between it and {}"
+    COPY = "{} is created from it"
+    STATEMENT = "a change in statement format uses it together with {}"
+    CASCADE = "its changes may cascade to {}"
+    RENAMED_PARENT = "{} has a foreign key to it, and it or one of its columns is renamed"
+    PARENT = "{} has a foreign key to it, which the replay has to check"  # only with foreign_key_checks
+
+
+@dataclass(slots=True)
+class Relation:
+    """A table, a sequence or a view."""
+
+    query: SqlText | None = None  # of a view
+    keys: list[KeyClause] = field(default_factory=list)
+    parts: set[TableName] = field(default_factory=set)  # see `Need.PART`
+    triggers: dict[str, tuple[frozenset[ChangeKind], SqlText]] = field(default_factory=dict)  # by lower-case name
+    is_versioned: bool = False
+
+
+class Dependencies:
+    """The schema so far, and the dependencies that its history has shown. All names in it are folded.
+
+    A statement's `gtid` is '' if it has none, as in the backup.
+    """
+
+    def __init__(self, fold: Callable[[TableName], TableName]) -> None:
+        self.relations: dict[TableName, Relation] = {}
+        self.removed: dict[TableName, str] = {}
+        """The tables that were dropped or renamed, with the GTID that last did so."""
+        self.needs: dict[TableName, dict[TableName, Need]] = defaultdict(dict)
+        self.checked: set[TableName] = set()
+        """The tables that get other rows or keys unless they are replayed with the source's foreign_key_checks."""
+        self.obstacles: dict[TableName, str] = {}
+        """The tables that no filter can replay, with a sentence that says why. `ANY_TABLE` stands for all."""
+        self.view_renames: dict[str, list[TableName]] = {}
+        """The names in each transaction that renames only views, by its GTID."""
+        self._fold = fold
+        self._routines: dict[TableName, dict[str, SqlText]] = {}  # by lower-case name, and by kind
+        self._children: dict[TableName, set[TableName]] = defaultdict(set)  # it may list some that are none any more
+        self._cascaded: set[tuple[TableName, ChangeKind]] = set()  # since the last change to a foreign key
+
+    def take_rows(self, table: TableName, kind: ChangeKind) -> None:
+        """Take account of a change to a table's rows, whose cascades no binlog has."""
+        waiting = [(self._fold(table), kind)]
+        while waiting:
+            if (change := waiting.pop()) in self._cascaded:
+                continue
+            self._cascaded.add(change)
+            parent, kind = change
+            if kind is ChangeKind.UPDATE and parent in self.relations and self.relations[parent].is_versioned:
+                waiting.append((parent, ChangeKind.DELETE))  # which is logged as an update of the row's period
+            for child, key in self.keys_to(parent):
+                if kind in key.cascades:
+                    self._need(child, [parent], Need.CASCADE, checked=True)
+                    waiting += [(child, kind), (child, ChangeKind.UPDATE)]
+
+    def take_statement(self, statement: Statement, gtid: str) -> None:
+        """Take account of any statement but the server's own BEGIN, COMMIT, SAVEPOINT and XA."""
+        earlier = None
+        try:
+            for text in statement.readings:
+                parser = ChangeParser(text, statement)
+                changes = parser.changes()
+                if changes != earlier:
+                    tables = [self._fold(change.table) for change in changes]
+                    self._take_definition(parser, tables, SqlText(text, statement), gtid)
+                    rows = {self._fold(table): kinds for table, kinds in changes if kinds != (ChangeKind.DDL,)}
+                    if rows:
+                        self._take_change(rows, SqlText(text, statement), parser.verb, gtid)
+                earlier = changes
+        except (NotUnderstoodError, RecursionError):
+            self.obstacles.setdefault(ANY_TABLE, f"{_describe(gtid)} does not show which tables it changes")
+
+    def keys_to(self, parent: TableName) -> Iterator[tuple[TableName, KeyClause]]:
+        """Yield the foreign keys that refer to a table, each with its own table."""
+        for child in sorted(self._children.get(parent, ())):
+            if child in self.relations:
+                yield from ((child, key) for key in self.relations[child].keys if key.parent == parent)
+
+    def _need(self, table: TableName, others: Iterable[TableName], need: Need, *, checked: bool = False) -> None:
+        for other in map(self._fold, others):
+            if other != table and self.needs[table].get(other, Need.PARENT) is Need.PARENT:
+                self.needs[table][other] = need
+        if checked:
+            self.checked.add(table)
+
+    def _take_definition(self, parser: ChangeParser, tables: list[TableName], sql: SqlText, gtid: str) -> None:
+        match parser.verb, parser.kind:
+            case "CREATE" | "DROP", "DATABASE" | "SCHEMA" if tables:
+                self._remove([name for name in self.relations if name.database == tables[0].database], gtid)
+            case "CREATE", "FUNCTION" | "PROCEDURE" | "PACKAGE":
+                kind = parser.kind + " BODY" * parser.skip("BODY")
+                parser.skip("IF", "NOT", "EXISTS")
+                name = parser.name()
+                bodies = self._routines.setdefault(_lower(name), {})
+                if not parser.if_exists or kind not in bodies:
+                    bodies[kind] = _body(parser, sql, name.database)
+            case "DROP", "FUNCTION" | "PROCEDURE":
+                self._routines.get(_lower(parser.name()), {}).pop(parser.kind, None)
+            case "CREATE", "TRIGGER" if tables and tables[0] in self.relations:
+                trigger = sql.trigger_events(), _body(parser, sql, tables[0].database)
+                self.relations[tables[0]].triggers[(parser.subject.table or "").lower()] = trigger
+            case "DROP", "TRIGGER":
+                database, trigger_name = self._fold(parser.subject).database, (parser.subject.table or "").lower()
+                for name, relation in self.relations.items():
+                    if relation.triggers and name.database == database:
+                        relation.triggers.pop(trigger_name, None)
+            case "CREATE" | "ALTER", "VIEW":
+                self.relations[tables[0]] = Relation(query=_body(parser, sql, sql.statement.database))
+            case "CREATE", "TABLE" | "SEQUENCE":
+                self._create(parser, tables[0], sql)
+            case "ALTER", "TABLE":
+                self._alter(tables[0], tables[1:], sql, gtid)
+            case "RENAME", "TABLE" | "TABLES":
+                known = [self.relations[name] for name in tables if name in self.relations]
+                if gtid and known and all(relation.query for relation in known):
+                    self.view_renames[gtid] = tables
+                for old, new in zip(tables[::2], tables[1::2], strict=True):
+                    self._rename(old, new, gtid)
+            case "DROP", "TABLE" | "TABLES" | "SEQUENCE" | "VIEW" if not parser.temporary:
+                # With IF EXISTS, a name may be that of an object of the other kind, which stays.
+                self._remove([name for name in tables if self._is_view(name) == (parser.kind == "VIEW")], gtid)
+
+    def _is_view(self, name: TableName) -> bool:
+        return name in self.relations and self.relations[name].query is not None
+
+    def _create(self, parser: ChangeParser, table: TableName, sql: SqlText) -> None:
+        relation = Relation()
+        if parser.like is not None:
+            self._need(table, [parser.like], Need.COPY)
+            original = self.relations.get(self._fold(parser.like), relation)
+            relation = Relation(parts=set(original.parts), is_versioned=original.is_versioned)
+        self._define(table, relation, sql)
+        if not parser.temporary and not (parser.if_exists and table in self.relations):
+            self.relations[table] = relation
+
+    def _alter(self, table: TableName, others: list[TableName], sql: SqlText, gtid: str) -> None:
+        relation = self.relations.get(table) or Relation()
+        dropped = set(sql.dropped_keys())
+        relation.keys = [key._replace(is_dropped=True) if key.name in dropped else key for key in relation.keys]
+        self._define(table, relation, sql)
+        if sql.mentions("CHANGE") or sql.mentions("RENAME", "COLUMN"):
+            for child, _ in self.keys_to(table):
+                self._need(child, [table], Need.RENAMED_PARENT)
+        if relation.keys and sql.mentions("IGNORE"):
+            self.checked.add(table)
+        for other in others:
+            self._move_rows(table, other)
+            if sql.mentions("CONVERT", "PARTITION"):
+                self.relations[other] = Relation(parts=set(relation.parts))
+            elif sql.mentions("CONVERT", "TABLE"):
+                self._remove([other], gtid)
+            elif not sql.mentions("EXCHANGE", "PARTITION"):
+                self._rename(table, other, gtid)
+
+    def _define(self, table: TableName, relation: Relation, sql: SqlText) -> None:
+        """Add the keys and parts of a CREATE or ALTER TABLE."""
+        merged = [*map(self._fold, merged_tables(sql.text, sql.statement))] if not sql.mentions("SELECT") else []
+        for part in merged:
+            self._need(part, [table], Need.MERGE)
+        relation.parts.update(merged, map(self._fold, sql.sequences()))
+        relation.keys += [key._replace(parent=self._fold(key.parent)) for key in sql.foreign_keys(table)]
+        relation.is_versioned |= sql.mentions("SYSTEM", "VERSIONING")
+        self._link(table, relation)
+
+    def _link(self, table: TableName, relation: Relation) -> None:
+        self._need(table, relation.parts, Need.PART)
+        for key in relation.keys:
+            self._need(table, [key.parent], Need.PARENT)
+            self._children[key.parent].add(table)
+        if relation.keys or relation.is_versioned:
+            self._cascaded.clear()
+
+    def _move_rows(self, one: TableName, other: TableName) -> None:
+        self._need(one, [other], Need.MOVE)
+        self._need(other, [one], Need.MOVE)
+
+    def _rename(self, old: TableName, new: TableName, gtid: str) -> None:
+        relation = self.relations.get(old)
+        if not self._is_view(old):
+            self._move_rows(old, new)
+        for child, _ in list(self.keys_to(old)):  # the server makes their keys follow
+            self._need(child, [old], Need.RENAMED_PARENT, checked=True)
+            keys = self.relations[child].keys
+            keys[:] = [key._replace(parent=new) if key.parent == old else key for key in keys]
+            self._link(child, self.relations[child])
+        if relation is not None:
+            self._remove([old], gtid)
+            self.relations[new] = relation
+            self._link(new, relation)
+
+    def _remove(self, names: Iterable[TableName], gtid: str) -> None:
+        for name in names:
+            if (relation := self.relations.pop(name, None)) is not None and relation.query is None:
+                self.removed[name] = gtid
+
+    def _take_change(self, changes: _Changes, sql: SqlText, verb: str, gtid: str) -> None:
+        """Take account of a change in statement format, which the server runs again with all that it sets off."""
+        reach = _Reach(self.relations, self._routines, self._fold)
+        reach.add(changes, sql)
+        skips_errors = verb == "LOAD" or sql.mentions("IGNORE") or reach.ignores_errors
+        for table, kinds in reach.written.items():
+            self._need(table, reach.named - {ANY_TABLE}, Need.COPY if verb == "CREATE" else Need.STATEMENT)
+            for kind in kinds:
+                self.take_rows(table, kind)
+            if skips_errors:
+                self._need_relatives(table, with_children=bool(kinds & {ChangeKind.UPDATE, ChangeKind.DELETE}))
+            if reach.obstacle:
+                self.obstacles.setdefault(table, f"{_describe(gtid)} is in statement format, and {reach.obstacle}")
+
+    def _need_relatives(self, table: TableName, *, with_children: bool) -> None:
+        """Note that foreign keys decide which of a table's rows a statement has skipped."""
+        if table in self.relations and self.relations[table].keys:
+            self.checked.add(table)
+        waiting, seen = [table] if with_children else [], {table}
+        while waiting:
+            children = {child for child, _ in self.keys_to(waiting.pop())} - seen
+            self._need(table, children, Need.STATEMENT, checked=bool(children))
+            waiting += children
+            seen |= children
+
+
+class _Reach:
+    """The tables that one statement may read and write, also through triggers, views and stored routines."""
+
+    def __init__(
+        self,
+        relations: Mapping[TableName, Relation],
+        routines: Mapping[TableName, Mapping[str, SqlText]],
+        fold: Callable[[TableName], TableName],
+    ) -> None:
+        self.named: set[TableName] = set()
+        self.written: dict[TableName, set[ChangeKind]] = {}
+        self.obstacle = ""  # completes "the statement …", if it needs something that a filter never sends
+        self.ignores_errors = False  # a trigger does
+        self._relations, self._routines, self._fold = relations, routines, fold
+        self._seen: set[tuple[SqlText, bool]] = set()
+
+    def add(self, changes: _Changes, sql: SqlText) -> None:
+        for table, kinds in changes.items():
+            self._add_table(table, {*kinds} & _ROW_CHANGES)
+        self._add_text(sql, writes=False)
+
+    def _add_text(self, sql: SqlText, *, writes: bool) -> None:
+        if (sql, writes) in self._seen:
+            return
+        self._seen.add((sql, writes))
+        for table in sql.tables:
+            self._add_table(self._fold(table), set(_ROW_CHANGES if writes else ()))
+        calls = self._routines if not self._routines or sql.calls is None else map(_lower, sql.calls)
+        for name in calls:
+            for body in self._routines.get(name, {}).values():
+                self.obstacle = self.obstacle or f"may call the stored routine {name}"
+                self._add_text(body, writes=body.writes)
+
+    def _add_table(self, table: TableName, kinds: set[ChangeKind]) -> None:
+        self.named.add(table)
+        if kinds:
+            self.written.setdefault(table, set()).update(kinds)
+        if None in table:
+            self.obstacle = self.obstacle or "does not show which tables it uses"
+        elif (relation := self._relations.get(table)) is None:
+            return
+        elif relation.query is not None:
+            self.obstacle = self.obstacle or f"uses the view {table}"
+            self._add_text(relation.query, writes=bool(kinds))
+        else:
+            for events, body in relation.triggers.values():
+                if events & kinds:
+                    self.ignores_errors |= body.mentions("IGNORE") or body.mentions("HANDLER")
+                    self._add_text(body, writes=body.writes)
+
+
+def _describe(gtid: str) -> str:
+    return f"the transaction {gtid}" if gtid else "a statement since the backup"
+
+
+def _lower(name: TableName) -> TableName:
+    return TableName(*(part and part.lower() for part in name))
+
+
+def _body(parser: ChangeParser, sql: SqlText, database: str | None) -> SqlText:
+    """Return the text that `parser` has yet to read, in which `database` is the default one."""
+    return SqlText(sql.text[parser.span[0] :], sql.statement._replace(database=database))

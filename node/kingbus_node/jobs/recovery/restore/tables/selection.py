@@ -1,0 +1,157 @@
+"""Chooses the tables that a restore loads for the user's patterns, and the filter that it replays them with."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kingbus_node.binlog.filtering.tables import AllowedTables, ReplayFilter, TableFilter
+from kingbus_node.binlog.table_names import ANY_TABLE, TableName, TablePattern, split_pattern
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dialect import quote_table
+from kingbus_node.dbserver.fingerprints import Kind, ObjectName
+from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies, Need
+from kingbus_node.util.listing import list_some
+
+WHOLE_SERVER: Final = "Restore the whole server, without --table"
+_MAX_ADDED: Final = 1000  # tables; a filter tries each pattern on each new name
+
+
+def parse_patterns(patterns: Sequence[str]) -> ReplayFilter:
+    """Return the filter that allows the tables of ``--table``. Raises ValueError."""
+    include = TableFilter.parse({"include": sorted(set(patterns))}).include
+    for pattern in include:
+        if (database := (split_pattern(pattern)[0] or "").strip("`")).lower() in SYSTEM_SCHEMAS:
+            raise ValueError(f"{pattern!r}: the database {database} is the server's own. {WHOLE_SERVER}")
+    return ReplayFilter(include, exclude=tuple(f"{database}.*" for database in SYSTEM_SCHEMAS))
+
+
+@dataclass(frozen=True, slots=True)
+class TableSelection:
+    """The tables of one restore."""
+
+    patterns: tuple[str, ...]  # the user's
+    chosen: AllowedTables  # by those
+    filter: ReplayFilter  # for the load and the replay
+    allowed: AllowedTables  # by that
+    added: Mapping[TableName, str]  # the tables that only `filter` allows, each with the reason
+    kept: Sequence[TableName]  # the tables at the target that stay on the server
+    ties: Sequence[str]  # the foreign keys between those and the others, as phrases
+
+    @property
+    def key(self) -> str:
+        """A text that is equal for two restores only if one can continue the other."""
+        return repr((self.filter.include, self.filter.foreign_key_checks))
+
+    def loads(self, name: ObjectName) -> bool:
+        """Return whether an object of the backup is loaded. This is a `Scope`."""
+        if name.kind is Kind.DATABASE:
+            return self.allowed.allows_part_of(name.database)
+        table = {Kind.TABLE: name.name, Kind.TRIGGER: name.table}.get(name.kind)
+        return self.allowed.allows(TableName(name.database, table))
+
+    def notes(self) -> Iterator[str]:
+        if self.ties:
+            yield f"Foreign keys tie these tables to some that are not restored: {list_some(self.ties, 50, '; ')}."
+
+
+def select_tables(wanted: ReplayFilter, found: Dependencies, *, ignore_case: bool) -> TableSelection:
+    """Return the selection for a result of `parse_patterns`. Raises OperationError."""
+    chosen = AllowedTables(wanted, ignore_case=ignore_case)
+    tables = [name for name, relation in found.relations.items() if relation.query is None and chosen.allows(name)]
+    for text in wanted.include:
+        pattern = TablePattern.parse(text, ignore_case=ignore_case)  # a shadow table alone is no match
+        if not any(map(pattern.may_match, tables)):
+            raise _no_match(text, pattern, found)
+    # Without foreign_key_checks, a table needs no parent. But then nothing cascades either.
+    added, allowed = _add_needed(wanted, found, ignore_case, checks_keys=False)
+    if any(map(allowed.allows, found.checked)):
+        added, allowed = _add_needed(wanted, found, ignore_case, checks_keys=True)
+    for table, problem in found.obstacles.items():
+        if None in table or allowed.allows(table):
+            what = "single tables" if table == ANY_TABLE else f"{table} by itself"
+            raise OperationError(
+                f"cannot restore {what}: {problem}. {WHOLE_SERVER}, or stop before it", Reason.FILTERED
+            )
+    lacks_parent = any(
+        not allowed.allows(other) for table, needs in found.needs.items() if allowed.allows(table) for other in needs
+    )
+    # The filter takes a view from before the log to be there, and would send its rename.
+    renames = (gtid for gtid, names in found.view_renames.items() if any(map(allowed.allows, names)))
+    kept = _with_parts(tables, found)
+    return TableSelection(
+        patterns=wanted.include,
+        chosen=chosen,
+        filter=replace(_including(wanted, added), skip_gtids=tuple(renames), foreign_key_checks=not lacks_parent),
+        allowed=allowed,
+        added={name: why for name, why in added.items() if name in found.relations or name in found.removed},
+        kept=sorted(kept),
+        ties=sorted(set(_ties(kept, found))),
+    )
+
+
+def _no_match(text: str, pattern: TablePattern, found: Dependencies) -> OperationError:
+    problem = f"--table {text} matches no table at the target"
+    for name, gtid in reversed(found.removed.items()):
+        if pattern.may_match(name):
+            option = f"--before-gtid {gtid}" if gtid else "--until-position with what `kingbus binlogs search` finds"
+            return OperationError(
+                f"{problem}: {name} was dropped or renamed earlier. To get it as it was then, use {option}",
+                Reason.FILTERED,
+            )
+    hints = TableFilter((text,)).warnings() or ["Check its spelling and letter case. Views are not restored"]
+    return OperationError(f"{problem}. {hints[0]}", Reason.FILTERED)
+
+
+def _including(wanted: ReplayFilter, added: Mapping[TableName, str]) -> ReplayFilter:
+    return replace(wanted, include=(*wanted.include, *sorted(map(quote_table, added))))
+
+
+def _add_needed(
+    wanted: ReplayFilter, found: Dependencies, ignore_case: bool, *, checks_keys: bool
+) -> tuple[dict[TableName, str], AllowedTables]:
+    """Return the tables that the wanted ones need, directly or not, each with the reason; and all of them together."""
+    added: dict[TableName, str] = {}
+    while True:  # a new pattern allows its shadow tables too, and those have needs of their own
+        allowed = AllowedTables(_including(wanted, added), ignore_case=ignore_case)
+        missing = {
+            other: need.value.format(table)
+            for table, needs in found.needs.items()
+            if needs and allowed.allows(table)
+            for other, need in needs.items()
+            if (checks_keys or need is not Need.PARENT) and not allowed.allows(other)
+        }
+        if not missing:
+            return added, allowed
+        for other, why in missing.items():
+            if None in other or other in added:  # no pattern allows it
+                raise OperationError(
+                    f"the replay needs {other}, which cannot be restored by itself: {why}. {WHOLE_SERVER}",
+                    Reason.FILTERED,
+                )
+        added |= missing
+        if len(added) > _MAX_ADDED:
+            raise OperationError(
+                f"the replay needs over {_MAX_ADDED:,} other tables. Choose their databases with a wildcard, such as "
+                f"--table '{TableName(next(iter(missing)).database, None)}'",
+                Reason.FILTERED,
+            )
+
+
+def _with_parts(tables: Sequence[TableName], found: Dependencies) -> set[TableName]:
+    kept, waiting = set(), list(tables)
+    while waiting:
+        if (name := waiting.pop()) not in kept and name in found.relations:
+            kept.add(name)
+            waiting += found.relations[name].parts
+    return kept
+
+
+def _ties(kept: set[TableName], found: Dependencies) -> Iterator[str]:
+    for child, relation in found.relations.items():
+        for key in relation.keys:
+            if not key.is_dropped and (child in kept) != (key.parent in kept):
+                cascades = f" (its {' and '.join(f'{kind}s' for kind in sorted(key.cascades))} cascade)"
+                yield f"{child} refers to {key.parent}{cascades if key.cascades else ''}"

@@ -1,0 +1,74 @@
+"""Reads a backup's definitions, and the log from there to the target, for the dependencies between tables."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from functools import lru_cache
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement
+from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.filtering.tables import AllowedTables, ReplayFilter
+from kingbus_node.binlog.filtering.transactions import control_statement
+from kingbus_node.binlog.rows import ROW_EVENTS
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, mapped_name
+from kingbus_node.binlog.table_names import ChangeKind
+from kingbus_node.binlog.walk import Chunks, walk_events
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import ReplayStart, replayed_events, replays
+from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
+from kingbus_node.jobs.recovery.restore.tables.selection import WHOLE_SERVER, TableSelection, select_tables
+from kingbus_node.store.source_variables import compresses_transactions, ignores_case
+
+_MAY_CASCADE: Final = {code: kind for code, kind in ROW_EVENTS.items() if kind is not ChangeKind.INSERT}
+_EVENTS: Final = frozenset((*STATEMENT_EVENTS, EventType.TABLE_MAP, *_MAY_CASCADE))
+_CACHED_NAMES: Final = 1024
+
+
+def survey_tables(
+    restore: Restore,
+    wanted: ReplayFilter,
+    definitions: Iterable[Statement],
+    start: ReplayStart,
+    skipped: Collection[str],
+    tick: Callable[[], None],
+) -> TableSelection:
+    """Return the selection for a backup with these `definitions`. Raises OperationError and StoreError."""
+    metadata = restore.state.metadata
+    ignore_case = ignores_case(metadata)
+    if ignore_case is None:
+        raise _refusal("the archive does not say how the source treats the letter case of table names")
+    if start.at is not None and compresses_transactions(metadata):
+        raise _refusal("the source compresses its transactions, which can be filtered only with GTIDs")
+    found = Dependencies(AllowedTables(wanted, ignore_case=ignore_case).fold)
+    for statement in definitions:
+        found.take_statement(statement, "")
+        tick()
+    try:
+        _read_log(found, replayed_events(restore, start, tick), replays(restore, start, skipped))
+    except BinlogError as error:
+        raise _refusal(f"the binlogs after the backup cannot be decoded: {error}") from error
+    return select_tables(wanted, found, ignore_case=ignore_case)
+
+
+def _read_log(found: Dependencies, events: Chunks, is_replayed: Callable[[str], bool]) -> None:
+    name_of = lru_cache(_CACHED_NAMES)(mapped_name)
+    transaction, maps = None, dict[bytes, bytes]()  # its table definitions, by id
+    for event in walk_events(events, _EVENTS):
+        if event.transaction is not transaction:
+            transaction = event.transaction
+            maps.clear()
+        if event.type == EventType.TABLE_MAP:
+            maps[event.head[TABLE_ID]] = event.head[DEFINITION_AT:]
+        elif event.type in _MAY_CASCADE:
+            # Few of these are not replayed, and those can only add a table.
+            if definition := maps.get(event.head[TABLE_ID]):
+                found.take_rows(name_of(definition), _MAY_CASCADE[event.type])
+        elif not control_statement(event.head, checksum=False) and is_replayed(transaction.gtid):
+            found.take_statement(Statement.read(event.reader), transaction.gtid)
+
+
+def _refusal(problem: str) -> OperationError:
+    return OperationError(f"cannot restore single tables: {problem}. {WHOLE_SERVER}", Reason.FILTERED)

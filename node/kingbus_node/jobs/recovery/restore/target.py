@@ -1,0 +1,578 @@
+"""Resolves the target of a point-in-time recovery, a time, a GTID or a position, to the entry where replay stops.
+
+The search uses only the objects that are in the bucket. The newest object's file list is no guide, because much of it
+may have been purged or deleted. There may be millions of objects, so they are bisected by entry index and metadata, and
+only those near the target are downloaded. A missing or corrupt object matters only if the target may be in it. The same
+holds for an object in cold storage: the search continues on both sides of it.
+
+A time means the application's commit time (`binlog.commit_time`). If the source is a replica, those times need not
+ascend, so the bisection uses the source's own times, which are never earlier, and a scan does the rest. A time is
+refused unless one position separates the commits up to it from the later ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError, ObjectMetadata
+from kingbus_node.archive.positions import boundary_row, entry_in, event_starts, starts_before
+from kingbus_node.archive.verify import abandoned_in, format_time, replay, walk
+from kingbus_node.binlog.checksum import has_valid_crc
+from kingbus_node.binlog.commit_time import SECOND, application_commit_time
+from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.event import gtid_text
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.scan import Events, event_of
+from kingbus_node.binlog.transactions import TransactionTracker
+from kingbus_node.source.imports import Import, imports_in
+from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Json, Kind, Meta, decode
+from kingbus_node.store.errors import RestoreError
+from kingbus_node.store.metadata import Metadata, StoredSource
+from kingbus_node.store.state import LogState
+from kingbus_node.util.crc import crc32
+
+_MAX_SKEW: Final = 60_000_000
+"""Microseconds by which the source's clock may be ahead of the cluster's. Beyond that, neither is trusted."""
+_MAX_TRANSIT: Final = 300_000
+"""Microseconds that a commit may take to arrive through a replica, sampling included, before that counts as lag."""
+_MAX_REORDERING: Final = 2 * SECOND
+"""How far apart in time one server's transactions may be if a parallel replica commits them in another order."""
+_NEVER: Final = 1 << 62
+_MAX_UNREADABLE: Final = 8  # consecutive objects to skip; more suggest a missing encryption key
+_MAX_COLD_RETRIES: Final = 16  # resumptions before a cold object; if all older ones are cold, each would be tried
+
+
+class _EarlierError(Exception):
+    """The target is, or may be, before the entries that were searched."""
+
+
+class _LaterError(Exception):
+    """The target is, or may be, after the entries that were searched."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreTarget:
+    """The target of a point-in-time recovery. By default, it is the end of the archive."""
+
+    timestamp: int | None = None  # stop after everything committed by this time, in Unix microseconds
+    gtid: str = ""  # stop after this transaction
+    before: bool = False  # stop before it instead
+    position: FilePosition | None = None  # stop here, between two transactions
+
+
+class StopPosition(NamedTuple):
+    """Where the restored log ends. `entry_index` is the first entry not served whole; `rest` is its served part."""
+
+    entry_index: int
+    rest: Entry | None
+
+
+class _Transaction(NamedTuple):
+    """A transaction in the archive. Without a `start`, it marks a reset of the log or a forced source switch."""
+
+    entry: Entry  # the entry in which it starts
+    row: int  # the number of its first event in that entry
+    following: int  # the `row` of the next transaction in the same entry; 0 if there is none
+    last: int  # the index of the entry in which it ends
+    checksum: bool
+    gtid: str  # '' if it has none
+    time: int  # its commit time, in Unix microseconds; the latest possible one if the binlog has none
+    uncertainty: str  # why that time is uncertain
+    logged: int = 0  # the later of `time` and the source's own commit time
+    relayed_since: int | None = None  # if the source got it from another server: its earliest possible commit time
+    source: StoredSource | None = None  # from which it came
+    start: FilePosition | None = None
+    end: FilePosition | None = None
+
+    @property
+    def name(self) -> str:
+        return self.gtid or f"the transaction at {self.start}"
+
+    @property
+    def until_option(self) -> str:
+        """The command-line option that stops after it."""
+        return f"--until-gtid {self.gtid}" if self.gtid else f"--until-position {self.end}"
+
+    @property
+    def before_option(self) -> str:
+        return f"--before-gtid {self.gtid}" if self.gtid else f"--until-position {self.start}"
+
+    @property
+    def search_advice(self) -> str:
+        return f"with `kingbus binlogs search` and use {'--before-gtid' if self.gtid else '--until-position'}"
+
+    def may_be_relayed_commit_by(self, timestamp: int) -> bool:
+        """Return whether another server may have committed it by `timestamp`, whenever it arrived."""
+        if self.relayed_since is None or self.relayed_since == self.time:
+            return self.relayed_since is not None and self.time <= timestamp
+        return self.relayed_since < timestamp < self.time - _MAX_TRANSIT
+
+
+class TargetResolver:
+    """Finds a restore target in the archive. Not thread-safe. Raises BucketError, ObjectError and RestoreError."""
+
+    def __init__(self, catalog: ArchiveCatalog, flavor: Flavor, last: int, history: int = 0) -> None:
+        """`last` is the archive's last log index; `history` the binlog file id of the last log reset, or 0 if none."""
+        self._history = history
+        self._untimed = (0, 0, 0)  # a range of entries without arrival times, and the next recorded time
+        self._catalog = catalog
+        self._flavor = flavor
+        self._archive_end = last
+        self._first, self._last = 1, last  # the entries being searched: narrowed to avoid cold objects
+        self._earliest = _NEVER  # the earliest arrival time seen among them, Unix microseconds
+        self._cold: list[ColdObjectError] = []  # cold objects that the target is in or before, newest first
+
+    def find(self, target: RestoreTarget) -> StopPosition | None:
+        """Return the stop position for a target; None for the end of the archive."""
+        if target.timestamp is None and not target.gtid and target.position is None:
+            return None
+        try:
+            return self._search(target, 1, self._archive_end)
+        except (_EarlierError, _LaterError):
+            raise RestoreError(
+                f"cannot find the restore target: {self._cold[0]}. Thaw any other cold objects between the "
+                "backup and the target too: `kingbus archive verify` lists them"
+            ) from None
+
+    def scan_start(self, timestamp: int) -> int:
+        """Return an entry before which every transaction was committed by `timestamp`. Raises BucketError."""
+        first: int | None = 1
+        while first is not None:
+            self._first, self._last, self._earliest = first, self._archive_end, _NEVER
+            try:
+                near = self._lower_bound(timestamp)
+            except ColdObjectError as cold:  # old objects are often cold, and the time is probably later
+                first = self._catalog.first_from(max(first, cold.first) + 1)
+                continue
+            except ObjectError:
+                break
+            if near is not None and (first == 1 or self._earliest <= timestamp):
+                return _first_start(near)
+            break
+        return self._catalog.first_from(1) or 1
+
+    def _search(self, target: RestoreTarget, first: int, last: int) -> StopPosition | None:
+        """Find the target in entries `first` to `last`. At an object in cold storage, search after it, then before."""
+        self._first, self._last, self._earliest, self._untimed = first, last, _NEVER, (0, 0, 0)
+        try:
+            if target.timestamp is not None:
+                return self._find_time(target.timestamp)
+            if target.position is not None:
+                return self._find_position(target.position)
+            return self._find_gtid(target.gtid, before=target.before)
+        except ColdObjectError as error:
+            if not first <= error.first <= last:
+                raise
+            cold = error
+        following = self._catalog.first_from(cold.first + 1)
+        if following is not None and following <= last:
+            with suppress(_EarlierError):
+                return self._search(target, following, last)
+        self._cold.append(cold)
+        if len(self._cold) > _MAX_COLD_RETRIES or self._catalog.first_from(first) == cold.first:
+            raise _EarlierError
+        try:
+            return self._search(target, first, cold.first - 1)
+        except _LaterError:
+            if cold in self._cold[-1:]:  # everything before it was read, so the target is in it or just after
+                self._cold = [cold]
+            raise
+
+    def _find_time(self, timestamp: int) -> StopPosition | None:
+        near = self._lower_bound(timestamp)
+        if self._first > 1 and self._earliest > timestamp:
+            raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
+        last: _Transaction | None = None
+        reset: _Transaction | None = None  # a reset after the target time; the new source's older commits follow it
+        gap = ""
+        begin = self._catalog.first_from(self._first) or 1 if near is None else max(self._first, _first_start(near))
+        for txn in self._transactions(begin):
+            if isinstance(txn, str):
+                gap = gap or txn
+            elif txn.time <= timestamp:
+                last, reset, gap = txn, None, ""
+            elif txn.start is None:
+                reset = reset or txn
+            elif gap or reset is not None:
+                break
+            elif txn.uncertainty:
+                raise RestoreError(
+                    f"cannot tell whether {txn.name} was committed by that time: {txn.uncertainty}. If the time and "
+                    f"time zone are right, find the transaction {txn.search_advice}"
+                )
+            elif near is None and last is None:
+                if self._first > 1:
+                    raise _EarlierError
+                self._refuse_late_commits(txn, timestamp)
+                raise RestoreError(
+                    f"the archive begins after that time, with {txn.name} at {format_time(txn.time // 1000)}"
+                )
+            else:
+                self._refuse_late_commits(txn, timestamp)
+                return self._stop_before(txn.entry, txn.row, txn.checksum)
+        else:
+            if self._last < self._archive_end:
+                raise _LaterError
+        if gap:
+            hint = ""
+            if last is not None and last.start is not None:
+                hint = f"{last.until_option} stops earlier, at {format_time(last.time // 1000)}. "
+            raise RestoreError(
+                f"the archive has a gap around that time: {gap}. {hint}`kingbus archive verify` lists the gaps"
+            )
+        return None if reset is None else StopPosition(reset.entry.index, None)
+
+    def _refuse_late_commits(self, stop: _Transaction, timestamp: int) -> None:
+        """Raise RestoreError if stopping before `stop` may lose a commit up to `timestamp` that came late."""
+        with suppress(ObjectError, ColdObjectError):
+            for txn in self._earliest_relayed(stop, timestamp):
+                if not txn.may_be_relayed_commit_by(timestamp):
+                    continue
+                if txn.time <= timestamp:
+                    raise RestoreError(
+                        f"no position matches that time: {txn.name} was committed by then, but the source, a replica, "
+                        f"logged it after the later {stop.gtid or stop.start}. Use {txn.until_option} to have both, or "
+                        f"{stop.before_option} to have neither"
+                    )
+                raise RestoreError(
+                    f"cannot tell whether {txn.name} was committed by that time: it began at "
+                    f"{format_time((txn.relayed_since or 0) // 1000)}, arrived through a replica at "
+                    f"{format_time(txn.time // 1000)}, and its binlog has no commit times. Find the transaction "
+                    + txn.search_advice
+                )
+
+    def _earliest_relayed(self, stop: _Transaction, timestamp: int) -> Iterator[_Transaction]:
+        """Yield transactions from `stop` on, among them the earliest of each server that the source replicates from."""
+        obj = self._object_at(stop.last)
+        if obj is None or stop.source is None or not stop.source.server_id:
+            return
+        start = LogState.from_json(obj.snapshot)
+        end = self._end_of_history(obj)
+        if stop.gtid and not any(_next_gtids(start.executed, end, stop.source)):
+            return
+        while obj is not None:
+            is_past = False
+            for txn in self._transactions_of(obj):
+                if (txn.entry.index, txn.row) >= (stop.entry.index, stop.row):
+                    yield txn
+                    is_past = (txn.relayed_since or txn.time) > timestamp + _MAX_REORDERING
+            obj = self._object_at(obj.last + 1)
+            if is_past:
+                break
+        if obj is not None:
+            for gtid in _next_gtids(LogState.from_json(obj.snapshot).executed, end, stop.source):
+                if holder := self._last_where(
+                    partial(_lacks, parse_single_gtid(self._flavor, gtid)[1]), obj.first, self._last
+                ):
+                    yield from self._transactions_of(holder)
+
+    def _end_of_history(self, obj: ObjectMetadata) -> ExecutedSet | None:
+        """Return the GTIDs at the end of the search range, or in the last snapshot before the next log reset."""
+        history = _metadata_of(obj).reset_file
+        last = self._last_where(lambda other: _metadata_of(other).reset_file == history, obj.first, self._last)
+        found = self._catalog.entries((last or obj).first)
+        state = None if found is None else replay(*found)[0]
+        if state is None or state.metadata.reset_file != history:
+            state = LogState.from_json((last or obj).snapshot)
+        return state.executed
+
+    def _transactions_of(self, obj: ObjectMetadata) -> Iterator[_Transaction]:
+        """Yield the transactions that end in an object."""
+        for txn in self._transactions(max(self._first, _first_start(obj)), obj.last):
+            if not isinstance(txn, str) and txn.start and txn.last >= obj.first:
+                yield txn
+
+    def _lower_bound(self, timestamp: int) -> ObjectMetadata | None:
+        """Return the object at which the scan for `timestamp` starts: the last before which everything was committed by
+        then. Arrival times give only a lower bound, because the cluster may have lagged. From there, commit times
+        ascend only until the next source, which may start with old transactions of its own.
+        """
+        latest = timestamp - _MAX_SKEW if self._flavor is Flavor.MYSQL else timestamp
+        changes = _NEVER  # the first entry of the object in which the source changes
+
+        def begins_before(obj: ObjectMetadata) -> bool:
+            starts = (txn for txn in self._transactions(obj.first) if not isinstance(txn, str) and txn.start)
+            return next((txn.logged <= timestamp and txn.last < changes for txn in starts), False)
+
+        found = self._last_where(
+            lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= latest, self._first, self._last
+        )
+        if found is not None and not begins_before(found):  # the cluster's clock may have been wrong
+            found = None
+        if self._flavor is Flavor.MYSQL:
+            changes = self._next_source(found or self._object_at(self._first))
+        low, step = (self._first, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
+        while (obj := self._object_at(low + step)) is not None and begins_before(obj):
+            found, low, step = obj, obj.last + 1, 2 * step
+        return self._last_where(begins_before, low, min(low + step, self._last)) or found
+
+    def _next_source(self, obj: ObjectMetadata | None) -> int:
+        """Return the first entry of the earliest object, from `obj` on, in which the source may change."""
+        if obj is None:
+            return _NEVER
+        source = _source_of(obj)
+        return (self._last_where(lambda other: _source_of(other) == source, obj.first, self._last) or obj).first
+
+    def _find_gtid(self, text: str, *, before: bool) -> StopPosition:
+        try:
+            wanted, holds = parse_single_gtid(self._flavor, text)
+        except BinlogError as error:
+            raise RestoreError(str(error)) from error
+
+        candidates = {obj.first: obj for obj in self._candidates(partial(_lacks, holds)) if obj is not None}
+        if not candidates and self._first > 1:
+            raise _EarlierError
+        if not candidates:
+            raise RestoreError(f"{wanted} was executed before the archive begins")
+        reason, found = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs", []
+        for obj in candidates.values():
+            for txn in self._transactions(max(self._first, _first_start(obj))):
+                if isinstance(txn, str):
+                    reason = f"{txn}. `kingbus archive verify` lists the gaps"
+                elif txn.last > obj.last:
+                    break
+                elif txn.gtid == wanted:
+                    found.append(txn)
+        if (
+            not found
+            and self._first > 1
+            and (self._history or min(map(_first_start, candidates.values())) < self._first)
+        ):
+            raise _EarlierError
+        if not found and self._last < self._archive_end:
+            raise _LaterError
+        if not found:
+            raise RestoreError(f"there is no transaction {wanted} in the archive: {reason}")
+        if len(found) > 1:
+            times = " and at ".join(format_time(0 if txn.uncertainty else txn.time // 1000) for txn in found)
+            raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
+        (txn,) = found
+        if before:
+            return self._stop_before(txn.entry, txn.row, txn.checksum)
+        if txn.following:
+            return self._stop_before(txn.entry, txn.following, txn.checksum)
+        return StopPosition(txn.last + 1, None)
+
+    def _find_position(self, position: FilePosition) -> StopPosition:
+        obj = self._last_where(partial(starts_before, position), self._first, self._last)
+        if obj is None and self._first > 1:
+            raise _EarlierError
+        found = None if obj is None else self._catalog.entries(obj.first)
+        entry = None if found is None else entry_in(*found, position)
+        if entry is None and obj is not None and obj.last >= self._last and self._last < self._archive_end:
+            raise _LaterError
+        if entry is not None and entry.end_pos == position.offset:
+            return StopPosition(entry.index + 1, None)
+        if entry is None or (row := boundary_row(entry, position.offset)) is None:
+            raise RestoreError(
+                f"no transaction in the archive starts or ends at {position}. Use a position that `kingbus binlogs "
+                "search` prints. If it is recent, retry after archive.interval"
+            )
+        if position.offset == FIRST_POSITION:  # keep the file's header: the log may have no earlier file
+            if entry.event_count == 1:
+                return StopPosition(entry.index + 1, None)
+            row = 1
+        packet = int(Events.gather(entry.payload, entry.packets).packet[row])
+        event = event_of(memoryview(entry.payload), int(entry.packets[packet]))
+        return self._stop_before(entry, row, has_valid_crc(bytes(event)))
+
+    def _candidates(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
+        """Yield the objects that may hold a GTID, which can recur after a log reset: each object with a reset, and
+        between resets the last object whose initial state `lacks` the GTID.
+        """
+        history, high = self._history, self._last
+
+        def is_older(obj: ObjectMetadata) -> bool:
+            return _metadata_of(obj).reset_file < history
+
+        while history and (begins := self._last_where(is_older, self._first, high)) is not None:
+            yield begins
+            yield self._last_where(lacks, begins.last + 1, high)
+            history, high = _metadata_of(begins).reset_file, begins.last
+        yield self._last_where(lacks, self._first, high)
+
+    def _last_where(self, fits: Callable[[ObjectMetadata], bool], low: int, high: int) -> ObjectMetadata | None:
+        """Bisect the entries `low` to `high` for the last object that fits. All objects before it must fit too."""
+        found = None
+        while low <= high:
+            middle = (low + high) // 2
+            obj = self._object_at(middle)
+            if obj is not None and obj.first <= high and fits(obj):
+                found, low = obj, obj.last + 1
+            else:
+                high = (middle if obj is None else min(middle, obj.first)) - 1
+        return found
+
+    def _object_at(self, index: int | None) -> ObjectMetadata | None:
+        """Return the object that holds entry `index`, or the next readable one."""
+        unreadable = 0
+        while index is not None and index <= self._last:
+            try:
+                if (obj := self._catalog.lookup(index)) is not None:
+                    self._earliest = min([self._earliest, *(at * 1000 for _, at in obj.times if at)])
+                    return obj
+            except ObjectError:
+                unreadable += 1
+                if unreadable > _MAX_UNREADABLE:
+                    raise
+            index = self._catalog.first_from(index + 1)
+        return None
+
+    def _transactions(self, index: int, end: int = _NEVER) -> Iterator[_Transaction | str]:
+        """Yield the complete transactions that start at or after entry `index`, and `walk`'s messages for gaps. Stop
+        after the object that holds entry `end`.
+        """
+        opened: Entry | None = None
+        for found in walk(self._catalog, index):
+            if isinstance(found, str):
+                opened = None
+                yield found
+                continue
+            obj, data = found
+            state = LogState.from_json(obj.snapshot)
+            at, metadata, file = 0, state.metadata, "" if state.file is None else state.file.name
+            for _ in range(obj.first, obj.last + 1):
+                entry, header = decode(data, at)
+                at += header.size
+                file = file if entry.meta.file is None else entry.meta.file.name
+                if entry.kind is Kind.STATE:
+                    metadata |= entry.meta.json or {}
+                    changes = Metadata(entry.meta.json if entry.index >= index else None)
+                    if changes.accepted_purged and not changes.reset_file:
+                        yield "a source switch skipped transactions that the new source had purged"
+                    elif changes.reset_file or abandoned_in(changes):
+                        yield _Transaction(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
+                elif entry.kind is Kind.DATA and entry.index >= index:
+                    opened = entry if entry.flags & Flag.FIRST else opened
+                    if entry.flags & Flag.LAST and opened is not None:
+                        yield from self._transactions_in(opened, obj, entry, metadata.source, file)
+            if obj.last >= min(end, self._last):
+                return
+
+    def _transactions_in(
+        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: StoredSource, file: str
+    ) -> Iterator[_Transaction]:
+        """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
+        events = Events.gather(entry.payload, entry.packets)
+        starts = event_starts(entry, events).tolist()
+        for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
+            event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
+            checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
+            commit = application_commit_time(event, checksum)
+            time, uncertainty = self._commit_time(obj, last, commit.time if commit.is_exact else commit.logged)
+            is_relayed = bool(source.server_id) and int(events.server_id[row]) != source.server_id
+            yield _Transaction(
+                entry, row, following, last.index, checksum, gtid_text(event, checksum) or "", time, uncertainty,
+                max(time, commit.logged), commit.time if is_relayed else None, source,
+                FilePosition(file, starts[row]), FilePosition(file, starts[following] if following else last.end_pos),
+            )  # fmt: skip
+
+    def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
+        """Return a transaction's commit time, and why it is uncertain ("" if it is not). `logged` is MySQL's commit
+        timestamp. MariaDB and 5.7 log none, so the time of arrival at the cluster is used, or the next recorded one.
+        """
+        arrived = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
+        if 0 < arrived < logged - _MAX_SKEW:
+            return logged, "the clocks of source and cluster were more than a minute apart"
+        if logged:
+            return logged, ""
+        if arrived:
+            return arrived, ""
+        if not self._untimed[0] <= entry.index <= self._untimed[1]:
+            following: ObjectMetadata | None = obj
+            end = None
+            while following is not None and end is None:
+                end = next(((index, at * 1000) for index, at in following.times if at and index >= entry.index), None)
+                following = self._object_at(following.last + 1)
+            self._untimed = (entry.index, *(end or (self._last, _NEVER)))
+        return self._untimed[2], "no time was recorded for it, as archiving was not set up yet or a node was restarting"
+
+    def _stop_before(self, entry: Entry, row: int, has_checksum: bool) -> StopPosition:
+        """Return the stop position before event `row` of an entry in which a transaction starts."""
+        if not row:
+            return StopPosition(entry.index, None)
+        events = Events.gather(entry.payload, entry.packets)
+        packet = int(events.packet[row])
+        end = int(entry.packets[packet]) & OFFSET_MASK
+        payload, packets = bytes(memoryview(entry.payload)[:end]), entry.packets[:packet]
+        kept = Events.gather(payload, packets)
+        checksum = ChecksumAlgorithm.CRC32 if has_checksum else ChecksumAlgorithm.NONE
+        found = TransactionTracker(self._flavor, checksum).feed(payload, kept)
+        rest = replace(
+            entry,
+            flags=entry.flags & ~Flag.FILE_END | Flag.LAST,
+            timestamp=int(kept.timestamp[-1]),
+            end_pos=entry.start_pos + int(kept.size.sum()),
+            meta=Meta(found.delta(0, len(found)) if len(found) else b"", entry.meta.file),
+            packets=packets,
+            payload=payload,
+            event_count=row,
+            transaction_count=len(found),
+        )
+        return StopPosition(entry.index, rest)
+
+
+def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[str, Json]:
+    """Return the metadata that makes a restore's log demand the GTIDs that the source may have imported by `target`.
+
+    `state` is the log's at the stop position, and `end` at the end of the archive. `state` alone would not do: an
+    import is recorded up to a poll later, and on an idle source the stop position can be long after the target time.
+    """
+    if not isinstance(executed := state.executed, GtidSet):
+        return {}
+
+    def is_after_target(change: Import) -> bool:
+        if target.timestamp is not None:
+            return target.timestamp <= change.since.at * 1000
+        if target.before:
+            return parse_single_gtid(Flavor.MYSQL, target.gtid)[1](change.since.executed)
+        return bool(target.gtid or target.position) and change.since.executed >= executed
+
+    unlogged, known, latest = state.unlogged, imports_in(state.metadata), GtidSet()
+    for change in [*known, *(change for change in imports_in(end.metadata) if change not in known)]:
+        if change.history != state.metadata.reset_file:
+            continue
+        if not is_after_target(change):
+            unlogged, latest = unlogged - (change.before - change.after), change.after
+        elif change in known:
+            unlogged -= change.after - change.before
+    return Metadata.unlogged.to(str((unlogged | latest) - executed))
+
+
+def _source_of(obj: ObjectMetadata) -> int:
+    """Identify the source at the start of an object, by the first binlog file that was read from it."""
+    return _metadata_of(obj).source.since_file or 1
+
+
+def _metadata_of(obj: ObjectMetadata) -> Metadata:
+    return LogState.from_json(obj.snapshot).metadata
+
+
+def _lacks(holds: Callable[[ExecutedSet], bool], obj: ObjectMetadata) -> bool:
+    """Return whether the GTID that `holds` tests for was not executed before an object."""
+    executed = LogState.from_json(obj.snapshot).executed
+    return executed is None or not holds(executed)
+
+
+def _next_gtids(before: ExecutedSet | None, after: ExecutedSet | None, source: StoredSource) -> Iterator[str]:
+    """Yield, for each server but `source` that wrote between two states, the lowest GTID that it can have used."""
+    if after is not None:
+        own = (source.server_uuid, str(source.server_id))
+        yield from (gtid for writer, gtid in after.first_beyond(before) if writer not in own)
+
+
+def _first_start(obj: ObjectMetadata) -> int:
+    """Return the entry in which the first transaction that ends in this object starts."""
+    return LogState.from_json(obj.snapshot).open_index or obj.first

@@ -1,0 +1,145 @@
+"""Carries out ``backup verify``: a restore into a spare server, which must then equal the next backup."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.archive.backups import BackupStore, new_backup_id
+from kingbus_node.archive.format import KeysError, ObjectError
+from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
+from kingbus_node.config.schema import ServeSettings
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.grant_tables import activate_accounts
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.fingerprints import Kind, ObjectName
+from kingbus_node.dbserver.provider_objects import is_provider_account
+from kingbus_node.jobs.copies.journal import Command
+from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS, put_back_accounts
+from kingbus_node.jobs.copies.own_parts import OwnParts
+from kingbus_node.jobs.copies.proof import compare_load
+from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof
+from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain
+from kingbus_node.jobs.recovery.restore.into import RestoreInto
+from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
+from kingbus_node.store.errors import StoreError
+from kingbus_node.util.addresses import Address
+
+_UNLOADABLE: Final = (Reason.LOAD, Reason.BACKUP, Reason.DIFFERS)
+_SHOWN: Final = 3  # differences in a record, which status shows
+
+
+@dataclass(slots=True)
+class VerificationResult:
+    record: VerificationRecord
+    report: FillReport  # of the last comparison
+    notes: list[str] = field(default_factory=list)
+    not_recorded: str = ""  # why the archive does not have the `record`
+
+
+class BackupVerifier:
+    """The verification of one chain on one server. Methods raise OperationError, ServerError, StoreError, OSError."""
+
+    def __init__(
+        self, chain: BackupChain, session: DbaSession, managed: Collection[Address], connections: int = 0
+    ) -> None:
+        """Check the server as a restore does. `managed`: the cluster's own servers."""
+        self._chain, self._session = chain, session
+        self._store = BackupStore(chain.restore.catalog.bucket, chain.restore.catalog.keys)
+        self._into = RestoreInto(chain.restore, session)
+        self._report = FillReport(origin=chain.first.id)
+        self._is_loaded = False
+        self.plan = self._into.plan(
+            RestoreRequest(chain.first.id, managed=managed, spare=True, connections=connections)
+        )
+
+    def run(self, serve: ServeSettings, listen: Address | None, directory: Path) -> VerificationResult:
+        """Verify the chain, and record the result in the archive, if the account may write there. A failure of the
+        backups or the binlogs is a result. An interruption or a lost server is raised, and is not recorded.
+        """
+        notes, problem = list[str](), ""
+        try:
+            notes = self._into.run(self.plan, serve, listen, directory, self._compare_at_target)
+            is_equal = self._report.proof is Proof.EQUAL
+            outcome = VerificationOutcome.VERIFIED if is_equal else VerificationOutcome.NOT_COMPARED
+        except OperationError as error:
+            if error.reason is Reason.INTERRUPTED:
+                raise
+            # Ctrl-C and the loss of the server make the client fail too.
+            self._session.observer.check_interrupt()
+            self._session.value("SELECT 1")
+            is_unloadable = not self._is_loaded and error.reason in _UNLOADABLE
+            outcome = VerificationOutcome.UNLOADABLE if is_unloadable else VerificationOutcome.FAILED
+            if error.reason is Reason.REPLICATION:
+                with contextlib.suppress(QueryError, Refused):  # the server is read-only again
+                    self._keep_login()
+            if isinstance(error, CopyDiffersError):
+                self._report.proof, self._report.differences = Proof.DIFFERS, error.differences
+            problem = self._describe(error)
+        result = VerificationResult(self._record(outcome, problem), self._report, notes)
+        try:
+            self._store.add_verification(result.record)
+        except (StoreError, OSError) as error:
+            result.not_recorded = str(error)
+        return result
+
+    def _compare_at_target(self) -> None:
+        session, last = self._session, self._chain.last
+        self._is_loaded, self._report = True, FillReport.read(session)
+        kept = [*self._report.kept_accounts, *self._keep_login()]
+        if self._chain.is_single:  # the restore has compared it after the load
+            return
+        self._report = FillReport(origin=last.id, kept_accounts=kept)
+        try:
+            expected = self._store.read_fingerprints(last)
+        except KeysError:
+            raise
+        except ObjectError as error:
+            raise OperationError(f"cannot read the fingerprints of backup {last.id}: {error}", Reason.BACKUP) from error
+        if expected is not None:
+            session.observer.step(f"Compare {session.address} with {last.id}")
+            scope = _is_logged if last.server == self._chain.first.server else _is_shared
+            compare_load(session, self._report, expected, accept_differences=False, scope=scope)
+
+    def _keep_login(self) -> list[str]:
+        """Undo what the replay has done to the server's own accounts, such as the one that the next run logs in with.
+        Return the names of those that it had changed.
+        """
+        own = OwnParts.remember(self._session, Command.RESTORE, (), keep_login=True)
+        if changed := put_back_accounts(self._session, own.accounts):
+            activate_accounts(self._session)
+        return list(map(str, changed))
+
+    def _describe(self, error: OperationError) -> str:
+        if not isinstance(error, CopyDiffersError):
+            return str(error)
+        more = "; and more" if error.differences[_SHOWN:] else ""
+        return f"after the {'replay' if self._is_loaded else 'load'}, {'; '.join(error.differences[:_SHOWN])}{more}"
+
+    def _record(self, outcome: VerificationOutcome, problem: str) -> VerificationRecord:
+        now, chain = time.time(), self._chain
+        return VerificationRecord(
+            id=new_backup_id(now),
+            backup=chain.first.id,
+            compared_with=chain.first.id if outcome is VerificationOutcome.UNLOADABLE else chain.last.id,
+            outcome=outcome,
+            finished=now,
+            server=str(self._session.address),
+            archive=chain.restore.catalog.parts[-1].name,
+            problem=problem,
+        )
+
+
+def _is_logged(name: ObjectName) -> bool:
+    """Return whether the binlog has the changes of an object. A provider changes its own accounts outside it."""
+    return not (name.kind is Kind.ACCOUNT and is_provider_account(name.name))
+
+
+def _is_shared(name: ObjectName) -> bool:
+    """Return whether two servers of a cluster must agree on an object. Each machine has local accounts of its own."""
+    return _is_logged(name) and not (name.kind is Kind.ACCOUNT and name.host in LOCAL_HOSTS)

@@ -1,0 +1,57 @@
+"""The tables that are compared with the source after a rewind, and whether the rewind depends on that. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Self
+
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+
+
+class Doubt(NamedTuple):
+    """A reason why an undo may leave wrong rows, which only a comparison can tell."""
+
+    obstacle: Obstacle
+    text: str  # a clause for a message
+
+
+@dataclass(frozen=True, slots=True)
+class AffectedTables:
+    """`names` is None for all of them. Without a `doubt`, the undo has checked every row that it knows to matter."""
+
+    names: frozenset[TableName] | None = frozenset()
+    doubt: Doubt | None = None
+
+    @classmethod
+    def everything(cls, obstacle: Obstacle, text: str) -> Self:
+        return cls(None, Doubt(obstacle, text))
+
+    @property
+    def is_empty(self) -> bool:
+        return self.names is not None and not self.names
+
+    def __or__(self, other: AffectedTables) -> AffectedTables:
+        tables = None if self.names is None or other.names is None else self.names | other.names
+        return AffectedTables(tables, self.doubt or other.doubt)
+
+    def describe(self) -> str:
+        if self.names is None:
+            return "all tables"
+        return str(*self.names) if len(self.names) == 1 else f"{len(self.names):,} tables"
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the form in which the journal stores it."""
+        return {
+            "tables": None if self.names is None else sorted(map(list, self.names)),
+            "doubt": self.doubt and [self.doubt.obstacle.value, self.doubt.text],
+        }
+
+    @classmethod
+    def from_json(cls, stored: Mapping[str, Any]) -> Self:
+        tables, doubt = stored["tables"], stored["doubt"]
+        return cls(
+            None if tables is None else frozenset(TableName(*name) for name in tables),
+            Doubt(Obstacle(doubt[0]), doubt[1]) if doubt else None,
+        )

@@ -1,0 +1,221 @@
+"""The process in which the leader rewinds a former source, with the command's own steps: see `healing`.
+
+It logs in with the nodes' admin account, and asks the core process what the command asks the admin API. It ends at once
+when the core process exits, hangs or stops leading. That is as safe as killing the command.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import select
+import tempfile
+import threading
+import time
+from collections.abc import Generator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, NoReturn
+
+from pymysql.constants import ER
+
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.stream import EventBlock
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job, privilege_refusal, rewind_privileges
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.markers import Mark
+from kingbus_node.failover.rejoin import RejoinCheck
+from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure
+from kingbus_node.healing.calls import RewindRequests, RewindTask
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.cluster_binlogs import ClusterBinlogs
+from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
+from kingbus_node.jobs.recovery.rewind.progress import RejoinProgress, RejoinRecord, RejoinResult
+from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
+from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
+from kingbus_node.store.metadata import RejoinState
+from kingbus_node.store.state import LogState
+from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
+from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
+
+logger = logging.getLogger("kingbus_node.rewind.automatic")
+
+_CONFIRM_TIMEOUT: Final = 5.0  # after that, another node may lead, and needs the server's lock
+_CALL_TIMEOUT: Final = 3600.0  # an upload may be slow, and `_CONFIRM_TIMEOUT` notices a core process that hangs
+_PASSING_ERRORS: Final = (ER.SERVER_SHUTDOWN, ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK, ER.QUERY_INTERRUPTED)
+
+
+class _CoreClient:
+    """The `LeaderRequests` of a rewind, and its other calls to the core process. Methods raise CallError."""
+
+    def __init__(self, core: ControlSocket) -> None:
+        self._core = core
+
+    def check(self, identity: ServerIdentity) -> RejoinCheck:
+        return self._core.call(_CALL_TIMEOUT, RewindRequests.check, identity)
+
+    def rejoin(self, *, provisioning: bool) -> None:
+        self._core.call(_CALL_TIMEOUT, RewindRequests.rejoin, provisioning=provisioning)
+
+    def locate(self, gtid: str) -> tuple[int, int] | None:
+        return self._core.call(_CALL_TIMEOUT, RewindRequests.locate, gtid)
+
+    def forget(self, replica: str) -> bool:
+        return self._core.call(_CALL_TIMEOUT, RewindRequests.forget, replica)
+
+    def state(self) -> LogState:
+        return LogState.from_json(self._core.call(_CALL_TIMEOUT, RewindRequests.state))
+
+    def keep(self, path: Path, result: RejoinResult) -> str:
+        file_id = self._core.call(_CALL_TIMEOUT, RewindRequests.keep, path, result.errant_gtids, result.transactions)
+        return f"`kingbus source errant fetch {file_id}`"
+
+
+def _refuse_copy(*_: object) -> NoReturn:
+    raise OperationError("Kingbus never fills a server by itself")
+
+
+class _NoBinlogs(ClusterBinlogs):
+    """Only a command that fills a server reads the cluster's binlogs."""
+
+    def files(self) -> list[str]:
+        _refuse_copy()
+
+    def find(self, gtid: str) -> FilePosition | None:
+        _refuse_copy(gtid)
+
+    def read(self, start: FilePosition) -> Generator[bytes | EventBlock]:
+        _refuse_copy(start)
+
+
+class _LogObserver(Observer):
+    def __init__(self, task: RewindTask) -> None:
+        super().__init__()
+        self._server = task.server
+
+    def step(self, text: str) -> None:
+        self.note(text)
+
+    def note(self, text: str) -> None:
+        logger.info("rewind of %s: %s", self._server, text.strip())
+
+
+class RewindChild:
+    """The process's `Child`."""
+
+    def __init__(self, task: RewindTask, core: ControlSocket) -> None:
+        self._task, self._core, self._leader = task, core, _CoreClient(core)
+        core.serve({Child: self})
+
+    def run(self) -> int:
+        tempfile.tempdir = str(self._task.directory)  # a pod has little room elsewhere
+        threading.Thread(target=self._work, name="rewind", daemon=True).start()
+        threading.Thread(target=self._watch_core, name="watch-core", daemon=True).start()
+        poll = select.poll()
+        poll.register(self._core, select.POLLIN)
+        with contextlib.suppress(ControlClosedError):
+            while poll.poll():
+                self._core.receive()
+        return 0
+
+    def stop(self) -> None:
+        self._core.shutdown()
+
+    def _watch_core(self) -> None:
+        """End the process unless the core process still wants the rewind. The calls are also the heartbeats."""
+        with contextlib.suppress(CallError):
+            while True:
+                time.sleep(HEARTBEAT_SECONDS / 2)
+                self._core.call(_CONFIRM_TIMEOUT, RewindRequests.confirm)
+        self.stop()
+
+    def _work(self) -> None:
+        try:
+            try:
+                failure = self._attempt()
+            except (ServerError, OperationError, CallError, OSError) as error:
+                failure = after_failure(self._task.server, error)
+            self._core.call(_CONFIRM_TIMEOUT, RewindRequests.finish, failure)
+        except Exception:
+            logger.exception("unexpected error while rewinding %s", self._task.server)
+        finally:
+            self.stop()
+
+    def _attempt(self) -> RejoinDecision | None:
+        task, login = self._task, replace(Login.of_node(self._task.admin), tag=self._task.tag)
+        with contextlib.closing(DbaSession(login, task.server, _LogObserver(task), job=Job.INSPECT)) as session:
+            # Some are needed only after the undo, when it would be too late to stop.
+            if missing := session.grants.missing(rewind_privileges(session.dialect)):
+                raise privilege_refusal(session.grants, login.user, task.server, Job.REWIND, missing)
+            session.take_on(Job.REWIND)
+            server = ReturningServer(session, self._leader, self._cluster())
+            if held := _why_left_alone(server):  # it has been locked only now
+                return held
+            comparison = SourceComparison(server, login, accept_differences=False)
+            try:
+                RejoinRun(server, None, task.directory, self._leader.keep).rewind(comparison)
+            except CannotUndoError as error:
+                session.value("SELECT 1")  # a server that is going down refuses all kinds of things
+                if is_passing(error):
+                    raise
+                return _refused(server, error)
+            if comparison.problem:
+                raise OperationError(f"it has not been compared with the source: {comparison.problem}")
+        return None
+
+    def _cluster(self) -> ClusterView:
+        task = self._task
+        return ClusterView(
+            nodes=(),  # the leader points the server at one
+            source=task.source,
+            server_id=task.server_id,
+            reader_id=task.admin.server_id,
+            replicas=task.replicas,
+            has_failover=True,
+            state=self._leader.state(),
+            read_state=self._leader.state,
+            filtered_users=task.filtered_users,
+            forget_filtered=_refuse_copy,
+            read_created=_refuse_copy,
+            binlogs=_NoBinlogs(),
+        )
+
+
+def is_passing(refusal: CannotUndoError) -> bool:
+    """Return whether a refusal is about the moment, and not about the server's data."""
+    cause = refusal.__cause__
+    return isinstance(refusal, UnprovableError) or (isinstance(cause, QueryError) and cause.code in _PASSING_ERRORS)
+
+
+def _refused(server: ReturningServer, refusal: CannotUndoError) -> RejoinDecision:
+    return RejoinDecision(RejoinState.REFUSED, str(refusal), rebuild_advice(refusal, server.address, server.cluster))
+
+
+def _why_left_alone(server: ReturningServer) -> RejoinDecision | None:
+    """Return why the server is not the leader's to rewind, if it is not."""
+    session = server.session
+    if server.status.is_drained:
+        return RejoinDecision(RejoinState.WAITING, "it is drained", "Restart it")
+    command = unfinished_command(session)
+    if command is Command.REWIND and RejoinProgress.of(RejoinRecord.read(session, command)).has_copy(""):
+        command = Command.REBUILD
+    if command not in (None, Command.REWIND):
+        return RejoinDecision(RejoinState.REFUSED, f"`kingbus {command}` has not finished on it", "Run that again")
+    if Mark.DIFFERS in server.status.marks:  # the refusal of a command, or one that a leader had no time to record
+        return _refused(
+            server, CannotUndoError("a comparison has found that it differs from the source", Obstacle.DIFFERS)
+        )
+    if command is None and not server.check.was_source:
+        return RejoinDecision(RejoinState.LEFT, "another server has its address now")
+    return None
+
+
+if __name__ == "__main__":
+    run_child(RewindChild)

@@ -1,0 +1,183 @@
+"""Makes a server whose data is right a replica that has caught up, and checks in advance that this can be done."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.dbserver.dba.databases import is_empty
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.settings import change
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, has_placeholder
+from kingbus_node.failover.protection import source_identities
+from kingbus_node.jobs.copies import journal
+from kingbus_node.jobs.copies.attach import ReplicationAccount, attach, catch_up, check_account
+from kingbus_node.jobs.copies.server_ids import unique_server_id
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.rewind.progress import RejoinPhase, RejoinProgress
+from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+
+_FORGET_WAIT: Final = 5.0
+
+
+class Joiner:
+    """The steps that follow an undo or a copy. `kept` is always the GTIDs that describe the server's data by then.
+
+    Without `account`, the leader points the server at the cluster. Methods raise ServerError, OperationError, and what
+    the leader raises.
+    """
+
+    def __init__(self, server: ReturningServer, account: ReplicationAccount | None) -> None:
+        self._server, self._account = server, account
+        self._session, self._leader, self._cluster = server.session, server.leader, server.cluster
+        self._observer, self._address = server.session.observer, server.address
+        if account is not None:
+            check_account(self._session, self._cluster, account)
+
+    # Checks
+
+    def require_account(self) -> None:
+        """Refuse unless the user or the leader has an account for a new replication channel."""
+        if self._account is None and self._server.check.obstacle:
+            raise OperationError(self._server.check.obstacle, Reason.REPLICATION)
+
+    def check_catch_up(self, kept: ServerGtids, progress: RejoinProgress) -> None:
+        """Raise CannotUndoError unless replication would give the server all that it lacks."""
+        is_blank = not (kept.executed or kept.applied) and self._server.status.upstream is None
+        if progress.phase is RejoinPhase.NOT_STARTED and is_blank and is_empty(self._session):
+            raise CannotUndoError(
+                f"{self._address} is empty, and the source may have data that is older than its GTIDs", Obstacle.EMPTY
+            )
+        position = kept.applied if self._session.dialect.has_separate_position else kept.executed
+        if not self._cluster.can_continue(position):
+            raise CannotUndoError(f"{self._address} lacks transactions that the cluster has purged", Obstacle.PURGED)
+        if str(self._address) in self._cluster.state.metadata.skipped:
+            raise CannotUndoError(
+                f"{self._address} has run with the source's server_id, and has skipped transactions", Obstacle.SKIPPED
+            )
+        if (filtered := self._cluster.find_filtered(self._session)) and filtered.is_recorded:
+            raise CannotUndoError(
+                f"{self._address} is a filtered replica of the user {filtered.user}, so it lacks rows",
+                Obstacle.FILTERED,
+            )
+        if self._needs_other_id(kept, progress):
+            self._check_lost_writes(self._lost_writes(kept, progress), progress.phase)
+            self.require_account()
+
+    def _check_lost_writes(self, lost: ExecutedSet, phase: RejoinPhase) -> None:
+        """Raise CannotUndoError unless the server's data is from just before the `lost` transactions."""
+        server, session, status = self._server, self._session, self._server.status
+        is_untouched = phase is RejoinPhase.NOT_STARTED  # later on, an earlier run has checked it or replaced its data
+        if status.upstream is not None or (
+            is_untouched and server.log.may_have_skipped(status.gtids, lost, self._leader.locate)
+        ):
+            raise CannotUndoError(
+                f"{self._address} lacks transactions with its own server_id, and may have replicated past them: "
+                f"{lost.to_json()}",
+                Obstacle.SKIPPED,
+            )
+        if (
+            is_untouched
+            and not session.dialect.commits_gtids_with_rows
+            and read_variable(session, "sync_binlog") != "1"
+        ):
+            raise CannotUndoError(
+                f"{self._address} does not have sync_binlog = 1, so its tables may have changes that its binlog has "
+                f"lost: {lost.to_json()}",
+                Obstacle.NOT_IN_BINLOG,
+            )
+
+    def _needs_other_id(self, kept: ServerGtids, progress: RejoinProgress) -> bool:
+        """Return whether the server would skip transactions that it lacks, because they have its server_id."""
+        return bool(self._lost_writes(kept, progress)) and not progress.runs_with_other_id(self._server.status.identity)
+
+    def _lost_writes(self, kept: ServerGtids, progress: RejoinProgress) -> ExecutedSet:
+        """Return the transactions with the server's own server_id that it lacks."""
+        own, comparison = progress.own_identity(self._server.status.identity), self._server.log.compare(kept)
+        lost = comparison.lost_own_writes(own)
+        # The source with that server_id may have had another server_uuid.
+        known = source_identities(self._cluster.state).get(str(own.server_id), "")
+        if known.startswith("uuid:"):
+            return lost.union(comparison.lost_own_writes(replace(own, uuid=known.removeprefix("uuid:"))))
+        return lost
+
+    # Steps
+
+    def join(self, kept: ServerGtids, progress: RejoinProgress, compare: Callable[[], None]) -> None:
+        """Make the server a replica that has caught up, `compare` it, and hand it to the leader."""
+        session = self._session
+        if progress.phase is RejoinPhase.SETTING_GTIDS:
+            progress = self._set_gtids(kept, progress)
+        if self._needs_other_id(kept, progress):
+            progress = self._change_server_id(progress)
+        self._attach()
+        catch_up(session, self._cluster)
+        if progress.record.other_id and not session.can_persist:
+            self._restore_server_id(progress)
+        compare()  # while the journal keeps the server from being promoted or copied
+        # A run that was killed before its first record has left an empty journal.
+        has_journal = session.value(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") and not has_placeholder(session)
+        if progress.phase is RejoinPhase.JOINING or has_journal:
+            self._server.write(*journal.delete(session))
+        self._observer.step(f"Let the leader check and unfence {self._address}")
+        session.perform(self._hand_over, self._server.managed.unfence)
+
+    def _set_gtids(self, kept: ServerGtids, progress: RejoinProgress) -> RejoinProgress:
+        dialect, progress = self._session.dialect, progress.with_gtids()
+        self._observer.step(f"Set the GTIDs of {self._address}, which deletes its binlogs")
+        self._server.end_dumps()
+        self._server.write(
+            "FLUSH LOCAL ENGINE LOGS",  # whatever innodb_flush_log_at_trx_commit is, a crash must not lose the record
+            dialect.reset_binlogs,
+            *dialect.set_gtids(kept.executed.to_json(), str(kept.applied)),
+            progress.record.statement(),
+        )
+        return progress
+
+    def _change_server_id(self, progress: RejoinProgress) -> RejoinProgress:
+        server, session = self._server, self._session
+        if progress.phase is RejoinPhase.NOT_STARTED:
+            server.isolate()
+        other_id = unique_server_id(session, self._cluster)
+        progress = progress.with_other_id(server.status.identity, other_id)
+        self._observer.step(f"Give {self._address} the server_id {other_id}, or it would skip its own writes")
+        server.write(*journal.create(session), progress.record.statement())
+        change(session, {"server_id": other_id}, persist=True)
+        return progress
+
+    def _attach(self) -> None:
+        session, managed = self._session, self._server.managed
+        if self._account is None:
+            self._observer.step(f"Let the leader point {self._address} at the cluster")
+            session.perform(lambda: self._leader.rejoin(provisioning=True), self._show_leader_statements)
+            return
+        if managed.upstream() is not None:  # it may have a name, or read from the source by position
+            managed.reset_replication()
+        if session.dialect.has_separate_position:  # which lacks the server's own writes
+            position = quote(str(read_gtids(session).highest()))
+            session.run(f"SET GLOBAL {session.dialect.position_variable} = {position}")
+        attach(session, self._cluster, self._account)
+
+    def _show_leader_statements(self) -> None:
+        self._server.managed.set_read_only()
+        self._session.run(*self._server.check.statements)
+
+    def _restore_server_id(self, progress: RejoinProgress) -> None:
+        session, managed, record = self._session, self._server.managed, progress.record
+        self._observer.step(f"Return to server_id {record.server_id}, whose transactions it now has")
+        managed.stop_replication()
+        change(session, {"server_id": record.server_id})
+        managed.start_replication()
+        catch_up(session, self._cluster)
+        if not session.dialect.has_server_uuid:  # the cluster would keep binlogs for a replica with the other server_id
+            session.wait_for_changes(lambda: self._leader.forget(f"server-{record.other_id}"), _FORGET_WAIT)
+
+    def _hand_over(self) -> None:
+        """Let the leader check once more that the server replicates and has no errant transaction, and unfence it."""
+        self._session.value("SELECT RELEASE_ALL_LOCKS()")
+        self._leader.rejoin(provisioning=False)

@@ -1,0 +1,258 @@
+"""The server that is to rejoin: its state, the checks on its role, and the changes that rewind and rebuild share."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final, Protocol
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON
+from kingbus_node.dbserver.comparison.rewinding import LogHistory, is_same
+from kingbus_node.dbserver.dba.databases import is_empty
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import change
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.sessions import read_binlog_readers
+from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
+from kingbus_node.dbserver.managed.connect import managed_server
+from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.failover.protection import is_this_cluster, source_identities
+from kingbus_node.failover.rejoin import RejoinCheck
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.source.metadata import source_identity
+
+_POLL_INTERVAL: Final = 0.05
+_READER_WAIT: Final = 5.0  # the dump of a killed command takes a moment to end
+_LOG_WAIT: Final = 10.0
+_COMMIT_WAIT: Final = 60.0
+_STOP_TIMEOUT: Final = 3600.0  # the applier first finishes or rolls back its transaction
+_PAUSED_SETTINGS: Final = ("super_read_only", "read_only", "event_scheduler", "rpl_semi_sync_source_enabled")
+"""The settings that `ReturningServer.paused` may change, in an order in which they can be restored."""
+
+
+class LeaderRequests(Protocol):
+    """The requests to the cluster about one server. A refusal is an exception of the implementation's choice."""
+
+    def check(self, identity: ServerIdentity) -> RejoinCheck: ...
+
+    def rejoin(self, *, provisioning: bool) -> None:
+        """See `failover.rejoin.rejoin_server`."""
+
+    def locate(self, gtid: str) -> tuple[int, int] | None:
+        """See `Locate`."""
+
+    def forget(self, replica: str) -> bool:
+        """Stop keeping binlogs for a replica. Return False if it is not known to have disconnected."""
+
+
+class ReturningServer:
+    """A managed server other than the source. `status` is as of the last `inspect`, and `check` and `log` are no
+    older. Methods raise ServerError and OperationError.
+    """
+
+    def __init__(self, session: DbaSession, leader: LeaderRequests, cluster: ClusterView) -> None:
+        """Lock the server, unless it must not be changed."""
+        if cluster.by_position:
+            raise OperationError(
+                f"the source has no GTIDs, so nothing tells what {session.address} has in common with it. Empty the "
+                f"server, and run `kingbus replicas add`. {HOW_TO_TURN_GTIDS_ON}",
+                Reason.POSITION,
+            )
+        self.session, self.leader, self.cluster = session, leader, cluster
+        self.address = session.address
+        self._accounts: frozenset[str] = frozenset()
+        self.inspect()  # before the lock, which would block the promotion of a server that is refused
+        session.lock_for_changes()
+        self.inspect()  # any promotion that this misses sees the lock
+        self._check_role()
+
+    @property
+    def managed(self) -> ManagedServer:
+        uuid = self.cluster.state.metadata.cluster_uuid
+        identity = ClusterIdentity(self.session.id, self._accounts, uuid, self.cluster.reader_id)
+        return managed_server(self.session, identity)
+
+    def inspect(self) -> None:
+        """Poll the server, and then read the log, so that the log has all that the server has got from it."""
+        self.status = self.managed.poll()
+        deadline = time.monotonic() + _LOG_WAIT
+        while True:
+            self.check = self.leader.check(self.status.identity)
+            self.cluster.refresh()  # a node that has forwarded the check has caught up with the leader
+            self._accounts, self.log = frozenset(self.check.accounts), LogHistory.of(self.cluster.state)
+            if self.cluster.flavor is not self.session.dialect.flavor:
+                raise OperationError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
+            if not self._is_ahead() or time.monotonic() > deadline:
+                return
+            self.session.tick(_POLL_INTERVAL)
+
+    @property
+    def errant(self) -> ExecutedSet:
+        """Its errant transactions, without those that it has yet to commit."""
+        return self.log.errant(self.status.gtids.executed)
+
+    @property
+    def errant_text(self) -> str:
+        return self.log.compare(self.status.gtids.executed).describe_errant()
+
+    @property
+    def without_errant(self) -> ServerGtids:
+        return self.log.compare(self.status.gtids).without_errant()
+
+    @property
+    def shares_history(self) -> bool:
+        return self.log.compare(self.status.gtids).shares_history()
+
+    def _is_ahead(self) -> bool:
+        """Return whether the server has got transactions of the source that may still be on their way to the log."""
+        source = self.cluster.state.metadata.source
+        name = source.server_uuid if self.session.dialect.has_server_uuid else str(source.server_id)
+        return bool(self.errant.written_by(name))
+
+    def _check_role(self) -> None:
+        if role := self._role():
+            raise OperationError(f"{self.address} {role}", Reason.IN_USE)
+
+    def _role(self) -> str:
+        status, gtids, upstream = self.status, self.status.gtids, self.status.upstream
+        if status.other_readers and not self.session.wait_until(
+            lambda: not self.managed.poll().other_readers, _READER_WAIT
+        ):
+            return status.other_readers[0]
+        if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
+            source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
+            return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
+        if unfinished_command(self.session) in (Command.REWIND, Command.REBUILD) or is_empty(self.session):
+            return ""
+        if upstream is not None and not gtids.executed and not gtids.applied:
+            return (
+                "has no GTIDs yet, so nothing shows how far it has replicated. Let the source log a transaction, such "
+                "as FLUSH ENGINE LOGS, and run the same command again once that has arrived"
+            )
+        # A source can fail before the cluster has its first transaction.
+        has_only_own_gtids = gtids.executed.writers() | gtids.applied.writers() <= {status.identity.name}
+        if not self.shares_history and not (self.check.was_source and has_only_own_gtids):
+            return (
+                "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "
+                "empty it and run `kingbus replicas add`"
+            )
+        if status.access.mode is AccessMode.READ_WRITE and upstream is None and not self.check.was_source:
+            return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
+        return ""
+
+    def _may_be_ours(self, upstream: Upstream) -> bool:
+        """Return whether a replica's source is the cluster or one of its sources, or is not known yet."""
+        state = self.cluster.state
+        identity = ServerIdentity(upstream.server_id, upstream.uuid).key
+        sources = (source_identity(state), *source_identities(state).values())
+        return is_this_cluster(upstream, state, self.cluster.server_id) or identity in sources
+
+    # Changes
+
+    def settle(self) -> None:
+        """Fence a former source, as the leader would. Then let its waiting commits end, which no client sees."""
+        status, managed = self.status, self.managed
+        is_closed = status.access.is_fenced and status.access.is_read_only
+        if not status.commits_waiting and (is_closed or status.upstream is not None or not self.check.was_source):
+            return
+        self.session.observer.step(f"Fence {self.address}, and end its commits")
+        managed.fence()
+        if not self.session.wait_for_changes(lambda: not managed.has_active_clients(), _COMMIT_WAIT):
+            raise OperationError(
+                f"{self.address} still has clients, which must not see their commits succeed. KILL them, or restart it",
+                Reason.IN_USE,
+            )
+        if status.semi_sync.is_enabled:
+            managed.disable_semi_sync()
+        managed.set_read_only()  # waits for the commits
+        self.session.perform(self.inspect, self._assume_settled)
+
+    def _assume_settled(self) -> None:
+        status = self.status
+        self.status = replace(
+            status, access=replace(status.access, is_fenced=True), semi_sync=replace(status.semi_sync, is_enabled=False)
+        )
+
+    def isolate(self, *, fence: bool = False) -> None:
+        """Stop all writes to the server permanently. Refuses as `paused` does."""
+        with self.paused(fence=fence):
+            pass
+        self.delete_channel()
+
+    @contextlib.contextmanager
+    def paused(self, *, fence: bool = False) -> Iterator[None]:
+        """Stop all that writes to the server, and update `status`. If the block fails, start it again. Also do so, and
+        raise OperationError, if the server has gained errant transactions.
+        """
+        session, status, managed = self.session, self.status, self.managed
+        session.observer.step(f"Stop all writes on {self.address}")
+        variables, channel = session.variables(), self._applying_channel()
+        must_fence = fence and not status.access.is_fenced
+        try:
+            if must_fence:
+                managed.fence()
+            if status.semi_sync.is_enabled:  # or its applier would wait for an acknowledgement
+                managed.disable_semi_sync()
+            if channel is not None:
+                session.run(session.dialect.stop_replica(channel.name, "SQL_THREAD"), timeout=_STOP_TIMEOUT)
+            managed.stop_writes()
+            session.after_changes(self.inspect)  # a replica has applied more of the log meanwhile
+            if not is_same(self.errant, self.log.errant(status.gtids.executed)):
+                raise self._written_meanwhile()
+            yield
+        except Exception:  # also the leader's refusal, whose type is its own choice
+            try:
+                change(session, {name: variables[name] for name in _PAUSED_SETTINGS if name in variables})
+                if channel is not None and self._applying_channel() is None:
+                    session.run(session.dialect.start_replica(channel.name, "SQL_THREAD"))
+                if must_fence:
+                    managed.unfence()
+            except ServerError as error:
+                session.observer.note(f"Replication on {self.address} may still be stopped: {error}.")
+            raise
+
+    def _applying_channel(self) -> ChannelStatus | None:
+        """Return the server's only channel, if its applier runs."""
+        return next((channel for channel in read_channels(self.session) if channel.applying), None)
+
+    def delete_channel(self) -> None:
+        """Keep a restart from replicating from wherever the GTIDs are then. No refusal may follow: the channel's
+        password cannot be read, so it cannot be put back.
+        """
+        if self.status.upstream is not None:
+            self.managed.reset_replication()
+
+    def refuse_if_changed(self) -> None:
+        executed = self.status.gtids.executed
+        if self.session.after_changes(lambda: read_gtids(self.session).executed, executed) != executed:
+            raise self._written_meanwhile()
+
+    def _written_meanwhile(self) -> OperationError:
+        return OperationError(f"{self.address} was written to meanwhile. Run the same command again", Reason.IN_USE)
+
+    def allow_own_writes(self, *, allow: bool) -> list[str]:
+        """Return the statements that let only administrators write, or nobody."""
+        if not self.session.dialect.has_super_read_only:
+            return []
+        return [f"SET GLOBAL super_read_only = {'OFF' if allow else 'ON'}"]
+
+    def write(self, *statements: str) -> None:
+        """Run statements that super_read_only would refuse."""
+        self.session.run(*self.allow_own_writes(allow=True), *statements, *self.allow_own_writes(allow=False))
+
+    def end_dumps(self) -> None:
+        """End the dumps that were left when the server was cut off. MariaDB 11 resets no binlog that is being read."""
+        for reader in read_binlog_readers(self.session):
+            with contextlib.suppress(QueryError):  # it has just ended
+                self.session.run(f"KILL {reader.id}")
+        self.session.wait_for_changes(lambda: not read_binlog_readers(self.session), _READER_WAIT)

@@ -1,0 +1,179 @@
+"""Compares a rewound server with the source, and marks it unless they are equal.
+
+The comparison finds                    the server                  the command
+equal tables                            is a candidate              succeeds
+a difference                            is marked as different      asks for a rebuild, unless the user accepts it
+nothing, as the source is unavailable   is marked as not compared   says so; with a `Doubt`, it fails
+
+After a failure the journal stays, so the next run compares again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.engines import read_non_transactional_tables
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.fingerprints import Difference
+from kingbus_node.dbserver.markers import Mark, read_marks
+from kingbus_node.jobs.copies.marking import marked_tables, remove_marks, set_mark
+from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, FillReport, Proof
+from kingbus_node.jobs.copies.verify.compare import compare_servers
+from kingbus_node.jobs.copies.verify.scope import Scope
+from kingbus_node.jobs.copies.verify.servers import Endpoint
+from kingbus_node.jobs.copies.verify.verdict import Finding, Verdict
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
+from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
+from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+
+_SHOWN: Final = 5
+_ROW_CONFLICTS: Final = (
+    *(ER.KEY_NOT_FOUND, ER.DUP_KEY, ER.DUP_ENTRY, ER.DUP_UNIQUE),
+    *(ER.NO_REFERENCED_ROW, ER.NO_REFERENCED_ROW_2, ER.ROW_IS_REFERENCED, ER.ROW_IS_REFERENCED_2),
+)
+"""The errors of an applier that finds other rows than the source did. Others, such as a lock timeout, can pass."""
+_OTHER_LOGIN: Final = "If the source needs another login, give --source-defaults-file"
+
+
+class SourceComparison:
+    """The comparison in one run. `login` is for the source, and `report` has the outcome. Methods raise ServerError and
+    OperationError.
+    """
+
+    def __init__(self, server: ReturningServer, login: Login, *, accept_differences: bool) -> None:
+        self._session, self._address, self._accepts = server.session, server.address, accept_differences
+        self._source, self._source_name = Endpoint(login, server.cluster.source), server.cluster.source_identity.name
+        self.report = FillReport(origin=str(self._source.address))
+        self.problem = ""  # why the server was left with the mark that it is not compared
+
+    def check_possible(self, affected: AffectedTables) -> None:
+        """Raise CannotUndoError if an undo would depend on a comparison that cannot be made."""
+        if affected.doubt is not None and (problem := self._why_unavailable()):
+            raise UnprovableError(
+                f"{affected.doubt.text}, so it must be compared with the source, but {problem}. {_OTHER_LOGIN}",
+                affected.doubt.obstacle,
+            )
+
+    @contextlib.contextmanager
+    def watching_replication(self, affected: AffectedTables) -> Iterator[None]:
+        """Raise CannotUndoError if the block fails because the source's transactions do not fit the rewound rows."""
+        try:
+            yield
+        except (CannotUndoError, ServerError):
+            raise
+        except Exception as error:  # also the leader's refusal, whose type is its own choice
+            channel = ReplicaChannel(self._session, default=True)
+            status = None if affected.is_empty else channel.status()
+            if status is None or status.applier_error.code not in _ROW_CONFLICTS:
+                raise
+            code, text = status.applier_error
+            cause = f"{(channel.worker_error() or text).rstrip('. ')} (error {code})"
+            set_mark(self._session, Mark.DIFFERS)
+            self.report.proof, self.report.differences = Proof.DIFFERS, [cause]
+            raise CannotUndoError(
+                f"after the undo, the source's transactions do not fit its rows: {cause}", Obstacle.DIFFERS
+            ) from error
+
+    def compare(self, affected: AffectedTables) -> None:
+        """Compare the `affected` tables, and those that an earlier run could not. Also raises CannotUndoError."""
+        affected |= self._left_over()
+        if not affected.is_empty:
+            self._session.observer.step(f"Compare {affected.describe()} with the source {self._source.address}")
+            self._session.after_changes(lambda: self._compare(affected))
+
+    def _left_over(self) -> AffectedTables:
+        if Mark.NOT_COMPARED not in read_marks(self._session):
+            return AffectedTables()
+        names = marked_tables(self._session, Mark.NOT_COMPARED)
+        return AffectedTables(frozenset(TableName(*name) for name in names) or None)
+
+    def _why_unavailable(self) -> str:
+        login, address = self._source
+        try:
+            with contextlib.closing(DbaSession(login, address, job=Job.VERIFY)) as source:
+                is_source = read_identity(source).name == self._source_name
+        except (ServerError, OperationError) as error:
+            return f"the login to {address} has failed: {str(error).rstrip('.;')}"
+        return "" if is_source else f"on this machine, {address} leads to another server than the source"
+
+    def _compare(self, affected: AffectedTables) -> None:
+        if problem := self._why_unavailable():
+            self._leave_uncompared(affected, f"{problem}. {_OTHER_LOGIN}")
+            return
+        verdict = self._verdict(affected.names)
+        if affected.names is not None and verdict.tables < len(affected.names) and not verdict.differences:
+            self._session.observer.note("One of them is gone. It may have another name now, so all are compared.")
+            affected |= AffectedTables(None)
+            verdict = self._verdict(None)
+        self.report.tables = verdict.tables
+        if differences := verdict.differences or self._compare_non_transactional(affected):
+            self._mark_different(differences)
+        elif verdict.uncompared:
+            self._leave_uncompared(affected, _summary(verdict.uncompared))
+        else:
+            remove_marks(self._session, Mark.NOT_COMPARED)
+            self.report.proof = Proof.EQUAL
+            tables = f"{self.report.tables:,} {'table' if self.report.tables == 1 else 'tables'}"
+            self._session.observer.note(f"Compared {tables}, and found no difference.")
+
+    def _compare_non_transactional(self, affected: AffectedTables) -> list[Difference]:
+        """A statement or a trigger changes such a table before that is logged, and a crash does not take it back."""
+        names = frozenset() if affected.names is None else read_non_transactional_tables(self._session) - affected.names
+        if not names:
+            return []
+        verdict = self._verdict(names)
+        self.report.tables += verdict.tables
+        if verdict.uncompared:  # they have no snapshot, so a busy one would keep the server from ever being a candidate
+            self._session.observer.note(f"Not compared: {_summary(verdict.uncompared)}.")
+        return verdict.differences
+
+    def _verdict(self, names: Collection[TableName] | None) -> Verdict:
+        session = self._session
+        server = Endpoint(session.login, self._address)
+        verdict = compare_servers(
+            server, self._source, session.observer, scope=Scope.of_tables(names), on_wait=session.keep_alive
+        )
+        for note in verdict.notes:
+            session.observer.note(note)
+        return verdict
+
+    def _mark_different(self, differences: list[Difference]) -> None:
+        set_mark(self._session, Mark.DIFFERS, [(one.name.database, one.name.name) for one in differences])
+        self.report.differences = list(map(str, differences[:MAX_DIFFERENCES]))
+        self.report.proof = Proof.ACCEPTED if self._accepts else Proof.DIFFERS
+        if not self._accepts:
+            raise CannotUndoError(
+                f"after the undo, it differs from the source: {_summary(differences)}", Obstacle.DIFFERS
+            )
+        self._session.observer.note(f"Accepted these differences: {_summary(differences)}.")
+
+    def _leave_uncompared(self, affected: AffectedTables, problem: str) -> None:
+        """Mark the server. Fail instead if its rows may well be wrong, so that it is not opened to clients."""
+        session = self._session
+        if not self._accepts and (affected.doubt is not None or Mark.DIFFERS in read_marks(session)):
+            raise OperationError(
+                f"{self._address} cannot be compared with the source, so it is no candidate: {problem}. Run the same "
+                "command again, or use --rebuild",
+                Reason.UNFINISHED,
+            )
+        if affected.names is None:  # a mark stands for all tables only if it lists none
+            remove_marks(session, Mark.NOT_COMPARED)
+        set_mark(session, Mark.NOT_COMPARED, [(str(schema), str(name)) for schema, name in affected.names or ()])
+        self.problem = problem
+        session.observer.note(f"Not compared: {problem}.")
+
+
+def _summary(findings: Sequence[Finding]) -> str:
+    more = f"; and {len(findings) - _SHOWN:,} more" if len(findings) > _SHOWN else ""
+    return "; ".join(map(str, findings[:_SHOWN])) + more

@@ -1,0 +1,308 @@
+"""The steps of ``kingbus source rejoin --rewind`` and ``--rebuild``.
+
+A kill or a crash may come between any two statements, and the same command then continues:
+
+1. The `RejoinRecord` is committed together with the undo, so the undo has happened exactly if there is one. It holds
+   the GTIDs that the server is to have, because the reset of its binlog deletes them all.
+2. The server has no replication channel from before the undo until its GTIDs are right again.
+3. The leader neither promotes nor rejoins a server that has the command's lock or its journal.
+4. A replica skips events with its own server_id. While it lacks any, it runs with another. MySQL keeps that
+   one. MariaDB cannot, so after a restart it may have skipped them, and only a rebuild helps.
+5. The record names the tables that are to be compared with the source, and stays until that has been done.
+
+A refusal leaves the server as it was. So the undo is rehearsed while replication is only paused, and the channel is
+deleted after that. Only a difference from the source is found later than that.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, Protocol
+
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, parse_single_gtid
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.comparison.rewinding import is_same
+from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.databases import is_empty, prepared_xa
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.settings import change
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.variables import read_variables
+from kingbus_node.jobs.copies import journal
+from kingbus_node.jobs.copies.attach import ReplicationAccount
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
+from kingbus_node.jobs.recovery.rewind.errant import Errant, read_errant
+from kingbus_node.jobs.recovery.rewind.joining import Joiner
+from kingbus_node.jobs.recovery.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
+from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
+from kingbus_node.jobs.recovery.rewind.undo import Undo
+
+_MAX_LISTED: Final = 20
+
+
+class Copy(Protocol):
+    """The new data of a rebuild."""
+
+    @property
+    def origin(self) -> str:
+        """The server or backup that the user has chosen; '' for any."""
+
+    def confirm(self) -> None:
+        """Raise an exception unless the user wants the server's data deleted."""
+
+    def fill(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
+        """Check that a copy can be loaded, call the argument, and replace the server's data. Return the position of the
+        copy, which a dry run does not know.
+        """
+
+    def is_rejected(self) -> bool:
+        """Return whether the copy of an earlier run differs from its original, and the user does not accept that."""
+
+    def compare(self) -> None:
+        """Finish the comparison of a copy that has caught up. Raises OperationError."""
+
+
+def rebuild_advice(refusal: CannotUndoError, server: object, cluster: ClusterView) -> str:
+    """Name the command that rebuilds a server. Without an archive, it has no backup to load."""
+    donor = "" if cluster.state.metadata.archive else f" --from {cluster.source}"
+    verb = "Or run" if refusal.has_remedy else "Run"
+    return f"{verb} `kingbus source rejoin {server} --rebuild{donor}`, which replaces its data"
+
+
+class RejoinRun:
+    """One run of the command. Methods raise ServerError, OperationError, OSError, and what the leader raises.
+
+    Without `account`, the leader points the server at the cluster. `directory` gets the errant transactions. `keep` may
+    move that file to a safer place before anything is undone, and returns the name of that.
+    """
+
+    def __init__(
+        self,
+        server: ReturningServer,
+        account: ReplicationAccount | None,
+        directory: Path,
+        keep: Callable[[Path, RejoinResult], str] = lambda path, _: str(path),
+    ) -> None:
+        self._server, self._joiner, self._directory, self._keep = server, Joiner(server, account), directory, keep
+        self._session, self._observer, self._address = server.session, server.session.observer, server.address
+        self.result = RejoinResult()
+
+    # Rewind
+
+    def rewind(self, comparison: SourceComparison) -> None:
+        """Undo the server's errant transactions, if it has any, rejoin, and compare. Also raises CannotUndoError."""
+        server, joiner = self._server, self._joiner
+        progress = RejoinProgress.of(RejoinRecord.read(self._session, Command.REWIND))
+        if progress.phase is RejoinPhase.NOT_STARTED and not server.shares_history and not is_empty(self._session):
+            raise CannotUndoError(
+                f"{self._address} has no transaction in common with the cluster", Obstacle.NO_COMMON_GTID
+            )
+        if server.status.commits_waiting or server.errant:
+            joiner.require_account()
+        server.settle()
+        if progress.phase is RejoinPhase.SETTING_GTIDS or (progress.phase is RejoinPhase.JOINING and not server.errant):
+            self._join_and_compare(self._resume(progress), progress, comparison)
+        elif server.errant:
+            self._rewind_errant(progress, comparison)
+        else:
+            joiner.check_catch_up(server.without_errant, progress)
+            self._join_and_compare(server.without_errant, progress, comparison)
+
+    def _rewind_errant(self, progress: RejoinProgress, comparison: SourceComparison) -> None:
+        server = self._server
+        self.result.errant_gtids = server.errant_text
+        if server.status.commits_waiting:
+            self._observer.note("The real run goes on with what those commits turn out to have changed.")
+            return
+        with self._list_errant() as errant:
+            if errant.problem is not None:
+                raise errant.problem
+            self._joiner.check_catch_up(server.without_errant, progress)
+            self._check_undo()
+            undo = Undo.plan(self._session, errant.transactions)
+            affected = self._prepare_undo(undo, errant, comparison)
+        server.delete_channel()
+        self.result.action = "rewound"
+        kept = server.without_errant
+        progress = progress.with_affected(affected).with_data(server.status.gtids.executed, kept, self.result)
+        self._undo(undo, progress.record)
+        self._join_and_compare(kept, progress, comparison)
+
+    def _join_and_compare(self, kept: ServerGtids, progress: RejoinProgress, comparison: SourceComparison) -> None:
+        with comparison.watching_replication(progress.affected):
+            self._joiner.join(kept, progress, lambda: comparison.compare(progress.affected))
+
+    def _check_undo(self) -> None:
+        names = ["log_replica_updates", "gtid_mode"] if self._session.dialect.has_gtid_mode else ["log_replica_updates"]
+        variables = read_variables(self._session, names)
+        for name in names:
+            if variables[name] != "ON":
+                raise CannotUndoError(
+                    f"{self._address} has {name} off, so its binlog may lack later changes", Obstacle.NOT_IN_BINLOG
+                )
+        if prepared := prepared_xa(self._session):
+            raise CannotUndoError(f"{self._address} has the prepared XA transaction {prepared[0]}", Obstacle.XA)
+
+    def _prepare_undo(self, undo: Undo, errant: Errant, comparison: SourceComparison) -> AffectedTables:
+        """Stop all writes, run the checks that need that, and save the errant transactions. Return the tables that are
+        to be compared.
+        """
+        server, executed, affected = self._server, self._server.status.gtids.executed, undo.affected
+        with server.paused():
+            self._check_undo()  # a replica may have prepared an XA transaction meanwhile
+            if undo.rows and not (errant.are_last and is_same(server.status.gtids.executed, executed)):
+                # Through a statement or a cascade, the errant rows may have had an effect on any table.
+                affected |= AffectedTables.everything(
+                    Obstacle.NOT_LAST, f"{self._address} has applied other transactions after its errant ones"
+                )
+            comparison.check_possible(affected)
+            if undo.rows:
+                self._observer.step("Try the undo, and roll it back")
+                self._session.run(*server.allow_own_writes(allow=True))
+                undo.rehearse(self._session)
+                self._session.run(*server.allow_own_writes(allow=False))
+            server.refuse_if_changed()
+            self._save(errant)
+        return affected
+
+    def _undo(self, undo: Undo, record: RejoinRecord) -> None:
+        server = self._server
+        if undo.rows:
+            self._observer.step(f"Undo {undo.rows:,} row {'change' if undo.rows == 1 else 'changes'}")
+        else:
+            self._observer.step("Leave the rows as they are, because these transactions changed no data")
+        had_journal = unfinished_command(self._session) is not None
+        self._session.run(*server.allow_own_writes(allow=True), *journal.create(self._session))
+        try:
+            undo.apply(self._session, [record.statement()])
+        except CannotUndoError as error:  # a failure, and no refusal: the channel is gone
+            server.write(*(() if had_journal else journal.delete(self._session)))
+            raise OperationError(
+                f"{error}. It has changed since the trial, and no longer replicates. Run the same command again",
+                Reason.IN_USE,
+            ) from error
+        server.refuse_if_changed()
+
+    # Rebuild
+
+    def rebuild(self, copy: Copy) -> None:
+        """Replace the server's data, and rejoin."""
+        server, command = self._server, unfinished_command(self._session)
+        record = RejoinRecord.read(self._session, command) if command is Command.REWIND else None
+        earlier = RejoinProgress.of(record, command)
+        if earlier.has_copy(copy.origin) and not (server.errant or self._has_applier_error() or copy.is_rejected()):
+            with contextlib.suppress(CannotUndoError):  # nothing was changed, and a new copy helps
+                self._joiner.join(self._resume(earlier), earlier, copy.compare)
+                return
+        self._joiner.require_account()
+        is_vacated = earlier.phase is RejoinPhase.COPYING
+        position = copy.fill(copy.confirm if is_vacated else lambda: self._vacate(earlier, copy.confirm))
+        self.result.action = "rebuilt"
+        if position is None:
+            self._observer.note("If the copy lacks transactions that the server wrote, it now gets another server_id.")
+            position = server.cluster.executed
+        else:
+            server.inspect()
+        kept = server.log.with_copy(position)
+        progress = RejoinProgress.of(RejoinRecord(origin=copy.origin))
+        progress = progress.with_data(server.status.gtids.executed, kept, self.result)
+        if not self._session.dialect.has_separate_position:  # the position, which `fill` has set, is all its GTIDs
+            progress = progress.with_gtids()
+        server.write(progress.record.statement())
+        self._joiner.join(kept, progress, copy.compare)
+
+    def _has_applier_error(self) -> bool:
+        status = ReplicaChannel(self._session, default=True).status()
+        return status is not None and bool(status.applier_error.code)
+
+    def _vacate(self, earlier: RejoinProgress, confirm: Callable[[], None]) -> None:
+        """Save the errant transactions, and take the server out of use."""
+        server = self._server
+        server.settle()
+        self.result.errant_gtids = server.errant_text
+        is_readable = self.result.errant_gtids and not server.status.commits_waiting  # as in a dry run
+        with self._list_errant() if is_readable else contextlib.nullcontext() as errant:
+            if errant and errant.problem and errant.problem.obstacle is Obstacle.NOT_IN_BINLOG:
+                self._observer.note(f"Not all of them can be saved: {errant.problem}.")
+            confirm()
+            if errant and errant.transactions:
+                self._save(errant)
+        server.isolate(fence=True)
+        server.end_dumps()
+        if earlier.record.other_id and not self._session.can_persist:
+            change(self._session, {"server_id": earlier.record.server_id})
+
+    # Both
+
+    def _resume(self, progress: RejoinProgress) -> ServerGtids:
+        """Get the server ready to join after an interruption, and return the GTIDs of its data."""
+        self._observer.note(f"An earlier run has not finished on {self._address}. This one continues it.")
+        is_setting_gtids = progress.phase is RejoinPhase.SETTING_GTIDS
+        kept = self._recorded_gtids(progress.record) if is_setting_gtids else self._server.without_errant
+        self._joiner.check_catch_up(kept, progress)
+        self.result = progress.result
+        if is_setting_gtids:
+            self._joiner.require_account()
+            self._server.isolate()
+        return kept
+
+    def _recorded_gtids(self, record: RejoinRecord) -> ServerGtids:
+        """Return the GTIDs that the server is to get. Raises CannotUndoError if its data may have changed since."""
+        gtids, flavor = self._server.status.gtids, self._session.dialect.flavor
+        before, kept = executed_from_json(flavor, record.before), executed_from_json(flavor, record.executed or "")
+        is_unchanged = not gtids.executed or is_same(gtids.executed, before) or is_same(gtids.executed, kept)
+        if not is_unchanged and not self._has_gained_no_data(before, kept):
+            raise CannotUndoError(
+                f"the GTIDs of {self._address} have changed since an interrupted rewind", Obstacle.NOT_LAST
+            )
+        return replace(gtids, executed=kept, applied=MariadbState.parse(record.position))
+
+    def _has_gained_no_data(self, before: ExecutedSet, kept: ExecutedSet) -> bool:
+        """Return whether all that the server has logged since it had the GTIDs `before` is errant, and changed no data.
+        `kept` is the part of those that is not errant.
+        """
+        server = self._server
+        if not server.status.gtids.executed.covers(before) or not is_same(server.without_errant.executed, kept):
+            return False
+        with read_errant(self._session, server.status, server.log, server.leader.locate) as errant:
+            gtids = [transaction.gtid for transaction in errant.transactions if transaction.may_change_data]
+            return errant.problem is None and all(
+                gtid and parse_single_gtid(before.flavor, gtid)[1](before) for gtid in gtids
+            )
+
+    @contextlib.contextmanager
+    def _list_errant(self) -> Iterator[Errant]:
+        """Read the errant transactions, and list them."""
+        server = self._server
+        self._observer.note(f"{self._address} has errant transactions: {server.errant_text}")
+        with read_errant(self._session, server.status, server.log, server.leader.locate) as errant:
+            self.result.transactions = len(errant.transactions)
+            for transaction in errant.transactions[:_MAX_LISTED]:
+                self._observer.note(f"  {transaction.gtid}  {transaction.describe()}")
+            if len(errant.transactions) > _MAX_LISTED:
+                self._observer.note(f"  and {len(errant.transactions) - _MAX_LISTED:,} more")
+            yield errant
+
+    def _save(self, errant: Errant) -> None:
+        self._session.perform(
+            lambda: self._write_file(errant),
+            lambda: self._observer.step(f"Save them to a file in {self._directory.absolute()}"),
+        )
+
+    def _write_file(self, errant: Errant) -> None:
+        try:
+            path = errant.save(self._directory, self._address)
+        except OSError as error:
+            raise OperationError(
+                f"cannot save the errant transactions in {self._directory}: {error}. Choose another with --save-dir"
+            ) from error
+        self.result.saved_to = self._keep(path, self.result)
+        program = self._session.dialect.binlog_program
+        self._observer.note(f"Saved them to {self.result.saved_to}. `{program} --verbose` shows their rows.")

@@ -1,0 +1,87 @@
+"""List the rows that cannot be undone, and save the list as JSON lines."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.values import Value
+from kingbus_node.jobs.recovery.undo.ledger import ConflictKind, Ledger
+from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+from kingbus_node.util.files import whole_file
+
+_PHRASES: Final = {
+    ConflictKind.CHANGED: "changed again: {}",
+    ConflictKind.ROW_GONE: "the row is gone",
+    ConflictKind.KEY_EXISTS: "its value for the key {} exists again",
+    ConflictKind.PARENT_GONE: "its parent is gone: foreign key {}",
+    ConflictKind.HAS_CHILDREN: "it has children: foreign key {}",
+    ConflictKind.REJECTED: "the server rejects it: {}",
+}
+
+
+class SkippedChange(NamedTuple):
+    """A change of a row that has a conflict. The fields are those of a line in the saved list."""
+
+    transaction: str
+    table: str
+    kind: ConflictKind
+    key: dict[str, Value]  # the whole row, if the table has no key
+    detail: str
+    number: int  # among the transaction's changes to the table, from 0
+    is_cause: bool  # otherwise another change of the same row has the conflict
+    before: Value
+    after: Value
+
+    def describe(self) -> str:
+        key = ", ".join(f"{name} = {json.dumps(value, ensure_ascii=False)[:80]}" for name, value in self.key.items())
+        return f"{self.table} ({key}): {_PHRASES[self.kind].format(self.detail)}"
+
+
+def skipped_changes(
+    batches: Iterable[Batch], ledger: Ledger, tables: Mapping[TableName, UndoTable]
+) -> Iterator[SkippedChange]:
+    """Yield the skipped changes, newest first."""
+    for batch in batches:
+        skipped = ledger.skipped(batch.steps)
+        for piece in batch.pieces if skipped else ():
+            table = tables[piece.part.table]
+            for step in filter(skipped.__contains__, reversed(piece.steps)):
+                row, conflict = step - piece.step, skipped[step]
+                before, after = (
+                    table.decode(piece.run.table, images[row]) if images else None
+                    for images in (piece.run.before, piece.run.after)
+                )
+                key = {name: (after or before or {})[name] for name in table.names(table.key)}
+                names = piece.part.origin.name, str(table.name)
+                cause = step == conflict.step
+                yield SkippedChange(*names, conflict.kind, key, conflict.detail, piece.row + row, cause, before, after)
+
+
+class ConflictFile:
+    """The saved list. Its name depends only on what is to be undone, so a run that continues adds to it."""
+
+    def __init__(self, directory: Path, mistake: Mistake) -> None:
+        digest = hashlib.sha256("".join(part.digest for part in mistake.parts).encode()).hexdigest()[:12]
+        self.path = (directory / f"undo-conflicts-{digest}.jsonl").absolute()
+        self._left = {(part.origin.name, str(part.table)): part.left for part in mistake.parts}
+
+    def save(self, changes: Iterable[SkippedChange]) -> None:
+        """Write a private file with the changes that earlier runs have skipped, and with these. Raises OSError."""
+        with whole_file(self.path, temporary=f".{self.path.name}.part") as file:
+            file.writelines(self._earlier_lines())
+            file.writelines(json.dumps(change._asdict(), ensure_ascii=False).encode() + b"\n" for change in changes)
+
+    def _earlier_lines(self) -> Iterator[bytes]:
+        with suppress(FileNotFoundError), self.path.open("rb") as file:
+            for line in file:
+                with suppress(ValueError, LookupError, TypeError):  # not a line of ours
+                    fields = json.loads(line)
+                    if fields["number"] >= self._left[fields["transaction"], fields["table"]]:
+                        yield line

@@ -1,0 +1,162 @@
+"""The unique and foreign keys that an undo must keep, and the server's counts of their values.
+
+A unique key on an expression, a prefix or a hash is found to be taken only when the server rejects a row.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeAlias
+
+from pymysql.constants import ER
+
+from kingbus_node.binlog.table_names import ChangeKind, TableName
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.foreign_keys import ForeignKey
+from kingbus_node.dbserver.facts.tables import pads_with_spaces
+from kingbus_node.jobs.recovery.inversion.forms import Field, Forms
+from kingbus_node.jobs.recovery.inversion.lookup import FOR_SHARE, FOR_UPDATE, RowLookup, in_groups
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.undo.ledger import KeyRule, Ledger, Role
+from kingbus_node.jobs.recovery.undo.mistake import Mistake
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+
+KeyMove: TypeAlias = tuple[Forms, int, int, int]
+"""A key's value without NULLs, a step, its chain, and +1 or -1."""
+
+_WEIGHTS_PER_QUERY: Final = 500
+
+
+class KeyEnd(NamedTuple):
+    """The columns with which a table takes part in a key."""
+
+    rule: int
+    role: Role
+    positions: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True)
+class _Key:
+    holders: RowLookup
+    children: RowLookup | None
+    weights: Sequence[str]  # for each column, the SQL that makes equal strings the same, with {} for one; or ''
+    is_entangled: bool  # steps may depend on one another, so the ledger needs also the moves that look harmless
+
+
+class Constraints:
+    """The keys of the tables in a mistake. Methods raise ServerError and OperationError."""
+
+    def __init__(self, session: DbaSession, mistake: Mistake, tables: Mapping[TableName, UndoTable]) -> None:
+        self.rules: list[KeyRule] = []
+        self.ends: dict[TableName, list[KeyEnd]] = {name: [] for name in tables}
+        self._session, self._tables = session, tables
+        self._keys: list[_Key] = []
+        self._kinds: dict[TableName, set[ChangeKind]] = {name: set() for name in tables}
+        for name, kind in mistake.counts():
+            self._kinds[name].add(kind)
+        transactions = Counter(part.table for part in mistake.parts if part.left)
+        for name, table in tables.items():
+            if self._kinds[name] != {ChangeKind.INSERT}:
+                is_entangled = self._kinds[name] != {ChangeKind.DELETE} or transactions[name] > 1
+                self._add_unique_keys(table, is_entangled=is_entangled)
+
+    def _add_unique_keys(self, table: UndoTable, *, is_entangled: bool) -> None:
+        for index in table.matched.definition.unique_indexes:
+            if index.is_usable and (fields := _fields(table, index.columns)):
+                self.ends[table.name].append(KeyEnd(len(self.rules), Role.HOLDER, _positions(fields)))
+                self.rules.append(KeyRule(index.name, is_foreign=False))
+                lookup = RowLookup(table.name, fields, index.name)
+                self._keys.append(_Key(lookup, None, self._weights(table, fields), is_entangled))
+
+    def add_foreign_key(self, key: ForeignKey, parent: UndoTable | None, child: UndoTable | None) -> None:
+        """Add a key, given those of its two tables that are in the mistake."""
+        may_lose_parent = parent is not None and self._kinds[parent.name] != {ChangeKind.DELETE}
+        may_gain_child = child is not None and self._kinds[child.name] != {ChangeKind.INSERT}
+        if not may_lose_parent and not may_gain_child:
+            return
+        ends = [(parent, key.referenced, Role.HOLDER), (child, key.columns, Role.CHILD)]
+        known = [(table, _fields(table, columns), role) for table, columns, role in ends if table is not None]
+        for table, fields, role in known:
+            if not fields:
+                raise CannotUndoError(
+                    f"the foreign key {key.name} has a generated column of {table.name} that the binlog lacks",
+                    Obstacle.GENERATED_COLUMN,
+                )
+            self.ends[table.name].append(KeyEnd(len(self.rules), role, _positions(fields)))
+        table, fields, _ = known[0]
+        holders, children = (
+            RowLookup(name, [field._replace(name=column) for field, column in zip(fields, columns, strict=True)])
+            for name, columns in ((key.parent, key.referenced), (key.child, key.columns))
+        )
+        self.rules.append(KeyRule(f"{key.name} of {key.child}", is_foreign=True))
+        self._keys.append(_Key(holders, children, self._weights(table, fields), len(known) == len(ends)))
+
+    def _weights(self, table: UndoTable, fields: Sequence[Field]) -> list[str]:
+        weights = []
+        for field in fields:
+            column = table.matched.definition.columns[field.position]
+            text = f"{{}} COLLATE {column.collation}"
+            if not field.is_string or column.charset == "binary":
+                weights.append("")
+            else:
+                trimmed = f"RTRIM({text})" if pads_with_spaces(self._session, column) else text
+                weights.append(f"HEX(WEIGHT_STRING({trimmed}))")
+        return weights
+
+    def enter(self, ledger: Ledger, rule: int, moves: Mapping[Role, Sequence[KeyMove]], *, lock: bool) -> None:
+        """Enter the moves on one key that can matter, and the server's counts of their values."""
+        key = self._keys[rule]
+        holding, referring = moves.get(Role.HOLDER, ()), moves.get(Role.CHILD, ())
+        # A parent is locked before its children are counted: a new child must lock it too, through the same index.
+        wanted = [move[0] for move in holding if key.children is not None or move[3] > 0]
+        holders = self._count(key.holders, wanted, FOR_UPDATE if lock else "")
+        holders |= self._count(key.holders, {move[0] for move in referring}, FOR_SHARE if lock else "")
+        children: Counter[Forms] = Counter()
+        if key.children is not None:
+            leaving = [move[0] for move in holding if move[3] < 0 or not key.is_entangled]  # or may be coming back
+            children = self._count(key.children, leaving, FOR_SHARE if lock else "")
+        if not key.is_entangled:
+            referring = [move for move in referring if move[0] not in holders]
+            holding = holding if (holders if key.children is None else children) else ()
+            if not referring and not holding:
+                return
+        values = self._values(key, {*holders, *children, *(move[0] for move in (*holding, *referring))})
+        for role, counts, own in ((Role.HOLDER, holders, holding), (Role.CHILD, children, referring)):
+            ledger.add_counts(rule, role, {values[forms]: rows for forms, rows in counts.items()})
+            ledger.add_moves(rule, role, ((values[forms], step, chain, delta) for forms, step, chain, delta in own))
+
+    def _count(self, lookup: RowLookup, keys: Collection[Forms], lock: str) -> Counter[Forms]:
+        try:
+            return lookup.count(self._session, keys, lock)
+        except QueryError as error:
+            if error.code != ER.NO_SUCH_TABLE:  # a parent table can be dropped while foreign_key_checks is off
+                raise
+            return Counter()
+
+    def _values(self, key: _Key, keys: Collection[Forms]) -> dict[Forms, str]:
+        """Return for each key a text that is the same for all keys that the server takes for equal."""
+        if not any(key.weights):
+            return {forms: ",".join(forms) for forms in keys}
+        columns: list[Callable[[str], str]] = []
+        for number, (field, weight) in enumerate(zip(key.holders.key, key.weights, strict=True)):
+            strings = list({forms[number] for forms in keys}) if weight else []
+            weighed = self._select(weight.format(field.literal(form)) for form in strings)
+            columns.append(dict(zip(strings, weighed, strict=True)).__getitem__ if weight else str)
+        return {forms: ",".join(column(form) for column, form in zip(columns, forms, strict=True)) for forms in keys}
+
+    def _select(self, expressions: Iterable[str]) -> list[str]:
+        queries = (f"SELECT CONCAT_WS(',', {', '.join(some)})" for some in in_groups(expressions, _WEIGHTS_PER_QUERY))
+        return [value for query in queries for value in self._session.value(query).split(",")]
+
+
+def _fields(table: UndoTable, columns: Sequence[str]) -> list[Field]:
+    """Return the columns with these names in lower case; none if the events lack one of them."""
+    named = {field.name.lower(): field for field in table.fields.values()}
+    return [named[column] for column in columns] if named.keys() >= set(columns) else []
+
+
+def _positions(fields: Iterable[Field]) -> list[int]:
+    return [field.position for field in fields]

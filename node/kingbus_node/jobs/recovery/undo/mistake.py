@@ -1,0 +1,274 @@
+"""The transactions to undo. Their rows are kept in a temporary file, and are handed out in batches, newest first.
+
+The changes of single rows are numbered in the order of the log. Such a number is called a step.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import pickle
+import tempfile
+from array import array
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from kingbus_node.binlog.commit_time import application_commit_time
+from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
+from kingbus_node.binlog.invert import MappedTable, RowRun
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.scan import format_checksum
+from kingbus_node.binlog.stream import LargeEvent, end_position
+from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
+from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction, TransactionReader, single_events
+
+MAX_TRANSACTIONS: Final = 50_000
+MAX_EVENT_BYTES: Final = 24 << 20
+"""The limits of what is held in memory: a record of each transaction, and several copies of one row."""
+
+_BATCH_BYTES: Final = 16 << 20
+_DETOUR: Final = 1 << 20  # bytes of other transactions after which the node is asked where the next one is
+
+
+class PurgedTransactionError(CannotUndoError):
+    """A named transaction is older than the binlogs that the cluster serves."""
+
+    def __init__(self, gtid: str) -> None:
+        super().__init__(f"the cluster has purged {gtid}, or began to read after it", Obstacle.NOT_IN_BINLOG)
+        self.gtid = gtid
+
+
+@dataclass(slots=True, eq=False)
+class Origin:
+    """A named transaction, and its place in the cluster's binlogs."""
+
+    transaction: Transaction
+    start: FilePosition
+    has_gtid: bool
+    committed: int  # Unix microseconds
+    server_id: int
+    xid: bytes = b""  # as XA statements spell it
+    ends_xa: bool = False  # it is the XA COMMIT or XA ROLLBACK of another one
+    parts: dict[TableName, Part] = field(default_factory=dict)
+    records: array[int] = field(default_factory=lambda: array("Q"))  # the offsets of its events in the file
+
+    @property
+    def name(self) -> str:
+        """Its GTID, or else FILE:POSITION."""
+        return self.transaction.gtid
+
+
+@dataclass(slots=True, eq=False)
+class Part:
+    """The changes of one transaction to one table. The first `left` of them have yet to be undone."""
+
+    origin: Origin
+    table: TableName
+    rows: int = 0
+    left: int = 0
+
+    @property
+    def digest(self) -> str:
+        return part_digest(self.origin.name, self.table)
+
+
+def part_digest(transaction: str, table: TableName) -> str:
+    return hashlib.sha256("\0".join((transaction, *map(str, table))).encode()).hexdigest()[:24]
+
+
+class Piece(NamedTuple):
+    """Consecutive changes of one event."""
+
+    part: Part
+    row: int  # the number of the first among those of `part`
+    step: int  # the first
+    run: RowRun
+
+    @property
+    def steps(self) -> range:
+        return range(self.step, self.step + self.run.rows)
+
+    def take(self, start: int, end: int) -> Piece:
+        return Piece(self.part, self.row + start, self.step + start, self.run.take(slice(start, end)))
+
+    def without(self, steps: Collection[int]) -> Iterator[Piece]:
+        """Yield what remains without some steps, newest first."""
+        end = self.run.rows
+        for row in [*(step - self.step for step in reversed(self.steps) if step in steps), -1]:
+            if row + 1 < end:
+                yield self.take(row + 1, end)
+            end = row
+
+
+class Batch(NamedTuple):
+    """The changes that one transaction undoes."""
+
+    pieces: Sequence[Piece]  # newest first
+
+    @property
+    def steps(self) -> range:
+        return range(self.pieces[-1].step, self.pieces[0].steps.stop)
+
+    def without(self, steps: Collection[int]) -> list[Piece]:
+        return [rest for piece in self.pieces for rest in piece.without(steps)] if steps else list(self.pieces)
+
+
+class Mistake(TransactionReader):
+    """The named transactions, as far as they changed tables that match `patterns`. Call `close` once."""
+
+    def __init__(self, patterns: Sequence[TablePattern]) -> None:
+        super().__init__(MAX_EVENT_BYTES)
+        self.origins: list[Origin] = []  # in the order of the log, once they are read
+        self.maps: dict[MappedTable, int] = {}  # numbered
+        self.largest_row = 0  # bytes
+        self.other_tables: set[TableName] = set()  # those that no pattern matches
+        self._patterns = patterns
+        self._file = tempfile.TemporaryFile(prefix="kingbus-undo-")  # noqa: SIM115
+        self._starts: set[FilePosition] = set()
+        self._tick: Callable[[], None] = lambda: None
+
+    def close(self) -> None:
+        self._file.close()
+
+    def read(
+        self, cluster: ClusterView, gtids: WantedGtids, places: Sequence[FilePosition], tick: Callable[[], None]
+    ) -> None:
+        """Read the transactions. Raises CannotUndoError if one is missing, BinlogError and OSError."""
+        self._tick = tick
+        for place in places:
+            if cluster.read_created(place) is None or not self._read_from(cluster, place, None):
+                raise _missing(f"no transaction starts at {place} in the cluster's binlogs")
+        while str(gtids):
+            first = gtids.first()
+            start = cluster.binlogs.find(first)
+            if start is None or not self._read_from(cluster, start, gtids):
+                if _is_purged(cluster, first):
+                    raise PurgedTransactionError(first)
+                raise _missing(f"the cluster's binlogs do not have {first}")
+        order = {name: number for number, name in enumerate(cluster.binlogs.files())}
+        self.origins.sort(key=lambda origin: (order.get(origin.start.file, -1), origin.start.offset))
+
+    @property
+    def parts(self) -> list[Part]:
+        return [part for origin in self.origins for part in origin.parts.values()]
+
+    def counts(self) -> Counter[tuple[TableName, ChangeKind]]:
+        """Return the numbers of changes to the tables in which some are left, with those that are undone."""
+        counts: Counter[tuple[TableName, ChangeKind]] = Counter()
+        for origin in self.origins:
+            counts.update({key: rows for key, rows in origin.transaction.counts.items() if origin.parts[key[0]].left})
+        return counts
+
+    def batches(self, rows: int) -> Iterator[Batch]:
+        """Yield the changes that are left, in batches of at most `rows`."""
+        pieces: list[Piece] = []
+        room, size = rows, 0
+        for piece, piece_size in self._pieces():
+            end = piece.run.rows
+            while end:
+                taken = min(room, end)
+                pieces.append(piece if taken == piece.run.rows else piece.take(end - taken, end))
+                room, end, size = room - taken, end - taken, size + piece_size * taken // piece.run.rows
+                if not room or size >= _BATCH_BYTES:
+                    yield Batch(pieces)
+                    pieces, room, size = [], rows, 0
+        if pieces:
+            yield Batch(pieces)
+
+    def _pieces(self) -> Iterator[tuple[Piece, int]]:
+        """Yield each event's changes that are left, newest first, and about how many bytes they have."""
+        maps, step = list(self.maps), sum(part.left for part in self.parts)
+        for origin in reversed(self.origins):
+            for offset in reversed(origin.records if any(part.left for part in origin.parts.values()) else ()):
+                self._file.seek(offset)
+                number, row, size, *fields = pickle.load(self._file)  # noqa: S301 - our own file, which has no name
+                run = RowRun(maps[number], *fields)
+                part = origin.parts[run.table.map.name]
+                if row < part.left:
+                    run = run if row + run.rows <= part.left else run.take(slice(part.left - row))
+                    step -= run.rows
+                    yield Piece(part, row, step, run), size
+
+    def _read_from(self, cluster: ClusterView, start: FilePosition, gtids: WantedGtids | None) -> bool:
+        """Read the transaction at `start`, and those of `gtids` that follow closely. Return whether it was there."""
+        position, detour, has_checksum, is_copying, has_found = start.offset, 0, False, False, False
+        with closing(cluster.binlogs.read(start)) as chunks:
+            for event in single_events(chunks):
+                head, size = (event.head, event.size) if isinstance(event, LargeEvent) else (event, len(event))
+                if head[4] == EventType.FORMAT_DESCRIPTION:
+                    has_checksum = format_checksum(head) is ChecksumAlgorithm.CRC32
+                    self.add(head)
+                    if start.offset != FIRST_POSITION:
+                        continue
+                elif head[4] in GTID_EVENTS and (gtids is None or gtids.take(head, has_checksum)):
+                    position = end_position(head, position + size) - size
+                    if gtids is None and position != start.offset:
+                        break
+                    has_found, detour = True, 0
+                    is_copying = self._begin(head, start._replace(offset=position), has_checksum=has_checksum)
+                elif is_copying:
+                    self.add(event)
+                    is_copying = self.is_open
+                    self._tick()
+                    if not is_copying and (gtids is None or not str(gtids)):
+                        break
+                elif gtids is None or (detour := detour + size) > _DETOUR:
+                    break
+                position += size
+        self.expect_end()
+        return has_found
+
+    def _begin(self, event: bytes, start: FilePosition, *, has_checksum: bool) -> bool:
+        """Begin a transaction, unless it was named twice."""
+        if start in self._starts:
+            return False
+        if len(self.origins) == MAX_TRANSACTIONS:
+            raise CannotUndoError(
+                f"these are more than {MAX_TRANSACTIONS:,} transactions. Undo them in parts, newest first",
+                Obstacle.TOO_LARGE,
+            )
+        self._starts.add(start)
+        self.add(event)
+        transaction, committed = self.transactions[-1], application_commit_time(event, has_checksum).time
+        has_gtid, transaction.gtid = bool(transaction.gtid), transaction.gtid or str(start)
+        self.origins.append(Origin(transaction, start, has_gtid, committed, int.from_bytes(event[5:9], "little")))
+        return True
+
+    def _wants(self, table: TableName) -> bool:
+        if not self._patterns:
+            return True
+        if table.database is None:
+            return False
+        is_wanted = any(pattern.may_match(table) for pattern in self._patterns)
+        if not is_wanted:
+            self.other_tables.add(table)
+        return is_wanted
+
+    def _add_xa(self, transaction: Transaction, statement: bytes) -> None:  # noqa: ARG002
+        _, verb, xid = statement.split(b" ", 2)
+        self.origins[-1].xid, self.origins[-1].ends_xa = xid, verb in (b"COMMIT", b"ROLLBACK")
+
+    def _keep(self, transaction: Transaction, run: RowRun) -> None:  # noqa: ARG002
+        origin, name = self.origins[-1], run.table.map.name
+        part = origin.parts.get(name) or origin.parts.setdefault(name, Part(origin, name))
+        sizes = [list(map(len, images)) for images in (run.before, run.after) if images]
+        self.largest_row = max(self.largest_row, sum(map(max, sizes)))
+        origin.records.append(self._file.tell())
+        number = self.maps.setdefault(run.table, len(self.maps))
+        pickle.dump((number, part.rows, sum(map(sum, sizes)), run.before, run.after, run.hides_cascades), self._file)
+        part.rows = part.left = part.rows + run.rows
+
+
+def _is_purged(cluster: ClusterView, gtid: str) -> bool:
+    wanted = WantedRanges(gtid) if cluster.flavor is Flavor.MARIADB else WantedSet(gtid)
+    executed, purged = str(cluster.executed), str(cluster.state.purged or "")
+    return wanted.are_outside(executed, purged) and not wanted.are_outside(executed, "")
+
+
+def _missing(problem: str) -> CannotUndoError:
+    return CannotUndoError(f"{problem}. Check it against `kingbus binlogs search`", Obstacle.NOT_IN_BINLOG)

@@ -1,0 +1,232 @@
+"""The checked plan of an undo, and the transaction that carries out one of its batches."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from itertools import chain
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.binlog.table_names import ChangeKind, TableName
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.row_events import read_row_event_settings
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote_table
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.facts.tables import has_triggers, read_table
+from kingbus_node.jobs.recovery.inversion.lookup import in_groups
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.undo.constraints import Constraints
+from kingbus_node.jobs.recovery.undo.groups import Group, group_pieces
+from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger
+from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake, Part, Piece
+from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
+from kingbus_node.jobs.recovery.undo.since import savepoint_name
+from kingbus_node.jobs.recovery.undo.source import check_writable
+from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION
+from kingbus_node.jobs.recovery.undo.survey import Assignment, Survey
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+from kingbus_node.jobs.recovery.undo.writer import Writer
+
+_ATTEMPTS: Final = 5
+_PAUSE: Final = 0.2  # seconds
+_END_TIMEOUT: Final = 600.0  # seconds
+_LOCK_ERRORS: Final = (ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK)
+_REJECTIONS: Final = {
+    **dict.fromkeys((ER.DUP_ENTRY, ER.DUP_KEY, ER.DUP_UNIQUE, 1586), ConflictKind.KEY_EXISTS),
+    **dict.fromkeys((1526, 3819, 4025), ConflictKind.REJECTED),  # no partition; CHECK on MySQL and on MariaDB
+}
+# An applier may roll back the whole transaction, and hide its error. This savepoint is then gone. It is not logged,
+# because it precedes the first change.
+_GUARD: Final = "SAVEPOINT kingbus_start"
+_CHECK_GUARD: Final = f"RELEASE {_GUARD}"
+_ROLLBACK: Final = "ROLLBACK AND NO CHAIN NO RELEASE"  # whatever completion_type says
+_COMMIT: Final = "COMMIT AND NO CHAIN NO RELEASE"
+
+
+class UndoPlan:
+    """The steps that are left of a mistake. Methods raise ServerError and OperationError. Call `close` once."""
+
+    def __init__(
+        self,
+        session: DbaSession,
+        mistake: Mistake,
+        tables: Mapping[TableName, UndoTable],
+        constraints: Constraints,
+        writer: Writer,
+        batch_rows: int,
+    ) -> None:
+        """Find the keys that several steps have."""
+        self.tables = tables
+        self.steps = sum(part.left for part in mistake.parts)
+        self.writer = writer
+        self._session, self._mistake, self._constraints, self._batch_rows = session, mistake, constraints, batch_rows
+        self._repeated = RepeatedKeys(self._groups_that_may_repeat())
+        self._unrecorded: dict[Part, int] = {}  # what is left of each part, if no savepoint has said so yet
+        # Tracing is ten times slower. Where nothing depends on the values, one batch shows that the server is exact.
+        self._must_trace = (
+            not self.writer.uses_events
+            or read_row_event_settings(session).skips_errors
+            or any(table.uses_time_zone for table in tables.values())
+        )
+        self._has_traced = False
+        self.ledger = Ledger(constraints.rules)
+
+    def close(self) -> None:
+        self.ledger.close()
+
+    def batches(self) -> Iterator[Batch]:
+        return self._mistake.batches(self._batch_rows)
+
+    def _groups_that_may_repeat(self) -> Iterator[Group]:
+        names = {name for name, kind in self._mistake.counts() if kind is not ChangeKind.DELETE}
+        for batch in self.batches() if names else ():
+            yield from group_pieces([piece for piece in batch.pieces if piece.part.table in names], self.tables)
+            self._session.tick()
+
+    def check(self) -> None:
+        """Find the conflicts of all steps, without locking a row. Also raises CannotUndoError."""
+        survey = self._survey(self.ledger, lock=False)
+        for batch in self.batches():
+            self.writer.check_values(batch.pieces)
+            survey.add(group_pieces(batch.pieces, self.tables))
+            self.report("Checked", batch)
+        self._wait_for(self.ledger.judge())
+
+    def report(self, what: str, batch: Batch) -> None:
+        if len(batch.steps) < self.steps:
+            self._session.observer.progress(what, self.steps - batch.steps.start, self.steps, "rows")
+
+    def show(self) -> None:
+        """Show the SQL that has the effect of the undo."""
+        observer, address = self._session.observer, self._session.address
+        observer.show(address, ["SET NAMES utf8mb4", SQL_SESSION])
+        with closing(Ledger(self._constraints.rules)) as ledger:
+            survey = self._survey(ledger, lock=False)
+            for batch in self.batches():
+                pieces = batch.without(self.ledger.skipped(batch.steps))
+                statements = self.writer.readable(pieces, survey.add(group_pieces(pieces, self.tables)))
+                for some in in_groups(chain(["START TRANSACTION"], statements, ["COMMIT"]), self._batch_rows):
+                    observer.show(address, some)
+
+    def undo(self, batch: Batch, accept_conflicts: Callable[[], None]) -> int:
+        """Undo the steps of a batch that are not skipped, in one transaction, and return their number. Rows may have
+        changed since the check: `accept_conflicts` is called for further conflicts, before anything is changed.
+        """
+        attempts = 0
+        while True:
+            pieces = batch.without(self.ledger.skipped(batch.steps))
+            try:
+                conflicts = self._attempt(batch, pieces)
+            except QueryError as error:
+                attempts += 1
+                self._check_retry(error, attempts)
+                continue
+            if not conflicts:
+                return sum(piece.run.rows for piece in pieces)
+            for conflict in conflicts:
+                self.ledger.add_conflict(conflict._replace(chain=self.ledger.chain_of(conflict.step)))
+            self._wait_for(self.ledger.settle())
+            accept_conflicts()
+
+    def _check_retry(self, error: QueryError, attempts: int) -> None:
+        if error.code not in _LOCK_ERRORS:
+            raise OperationError(f"{self._session.address} has rolled back a batch: {error}") from error
+        if attempts == _ATTEMPTS:
+            raise OperationError(
+                f"other transactions on {self._session.address} keep the rows locked: {error}. Run the same command "
+                "again to continue, perhaps with a smaller --batch-rows",
+                Reason.BUSY,
+            ) from error
+        self._session.tick(_PAUSE * attempts)
+
+    def _attempt(self, batch: Batch, pieces: Sequence[Piece]) -> Iterable[Conflict]:
+        """Lock and check the rows, and commit their undo. Or else roll back, and return the conflicts."""
+        self._unrecorded |= {piece.part: piece.row for piece in batch.pieces}
+        if not pieces:
+            return ()
+        groups = group_pieces(pieces, self.tables)
+        with self._transaction(groups), closing(Ledger(self._constraints.rules)) as ledger:
+            survey = self._survey(ledger, lock=True)
+            assignments = survey.add(groups, trace_all=self._must_trace or not self._has_traced)
+            self._wait_for(ledger.judge(self.ledger, batch.steps.start))
+            if conflicts := set(ledger.skipped(batch.steps).values()):
+                return conflicts
+            try:
+                has_written = self.writer.write(pieces, groups, assignments)
+            except QueryError as error:
+                if error.code not in _REJECTIONS:
+                    raise
+                self._session.run(_ROLLBACK, "START TRANSACTION", _GUARD, timeout=_END_TIMEOUT)
+                if rejected := list(self._rejected(pieces, assignments)):
+                    return rejected
+                raise
+            if table := survey.unexpected_table():
+                raise CannotUndoError(
+                    f"{self._session.address} did not arrive at the exact former values of {table.name}, and has "
+                    "rolled them back. The cause may be a generated column that depends on the time zone",
+                    Obstacle.NOT_APPLIED,
+                )
+            self._commit(batch, has_written=has_written)
+        return ()
+
+    def _commit(self, batch: Batch, *, has_written: bool) -> None:
+        earlier = range(batch.steps.start)
+        if self.ledger.count() and self.ledger.count_skipped(earlier) == len(earlier):  # no transaction will follow
+            self._unrecorded = {part: 0 for part in self._mistake.parts if part.left}
+        names = (savepoint_name(part, left) for part, left in self._unrecorded.items())
+        self._session.run(_CHECK_GUARD)
+        for statements in in_groups((f"SAVEPOINT {name}; RELEASE SAVEPOINT {name}" for name in names), 500):
+            self._session.run(*statements)
+        self._session.run(_COMMIT, timeout=_END_TIMEOUT)
+        self._has_traced = True
+        if has_written:  # or the server has logged nothing
+            self._unrecorded = {}
+
+    def _rejected(self, pieces: Sequence[Piece], assignments: Mapping[int, Assignment]) -> Iterator[Conflict]:
+        """Undo one row at a time, and yield the conflicts of those that the server rejects."""
+        failed: set[int] = set()
+        for piece in pieces:
+            for row in reversed(range(piece.run.rows)):
+                single = [piece.take(row, row + 1)]
+                step, chain_ = single[0].step, self.ledger.chain_of(single[0].step)
+                try:
+                    if chain_ not in failed:
+                        self.writer.write(single, group_pieces(single, self.tables), assignments)
+                except QueryError as error:
+                    if error.code not in _REJECTIONS:
+                        return
+                    failed.add(chain_)
+                    kind = _REJECTIONS[error.code]
+                    yield Conflict(chain_, step, kind, error.text)
+                    try:
+                        self._session.run(_CHECK_GUARD, _GUARD)
+                    except QueryError:
+                        return
+
+    @contextmanager
+    def _transaction(self, groups: Sequence[Group]) -> Iterator[None]:
+        """Run the block in a transaction in which the tables are as planned, and roll back what it leaves open."""
+        session = self._session
+        try:
+            # Without autocommit, no statement commits even if the applier has rolled back.
+            session.run(SQL_SESSION, "SET SESSION autocommit = 0", "START TRANSACTION", _GUARD)
+            for table in {group.table for group in groups}:
+                session.query(f"SELECT 1 FROM {quote_table(table.name)} LIMIT 0 FOR UPDATE")  # keeps DDL away
+                has_new_triggers = not table.may_have_triggers and has_triggers(session, table.name)
+                if has_new_triggers or read_table(session, table.name) != table.matched.definition:
+                    raise OperationError(f"{table.name} was altered during the undo. Run the same command again")
+            check_writable(session)
+            yield
+        finally:
+            with suppress(ServerError):  # a server that loses the connection rolls back by itself
+                session.run(_ROLLBACK, "SET SESSION autocommit = 1", timeout=_END_TIMEOUT)
+
+    def _survey(self, ledger: Ledger, *, lock: bool) -> Survey:
+        return Survey(self._session, self._constraints, self._repeated, ledger, lock=lock)
+
+    def _wait_for(self, work: Iterable[None]) -> None:
+        for _ in work:
+            self._session.tick()

@@ -1,0 +1,49 @@
+"""Find the keys that several changes of a mistake have, in bounded memory. No I/O but a temporary file."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Final
+
+import numpy as np
+
+from kingbus_node.binlog.scan import Bools, Ints
+from kingbus_node.jobs.recovery.undo.groups import Group
+
+_AT_ONCE: Final = 2_000_000  # hashes
+
+
+class RepeatedKeys:
+    """The hashes of those keys. Two keys with one hash only cost time."""
+
+    def __init__(self, groups: Iterable[Group]) -> None:
+        with tempfile.TemporaryFile(prefix="kingbus-undo-") as file:
+            for group in groups:
+                first, *others = _hashes(group)
+                file.write(np.concatenate([first, *(other[other != first] for other in others)]).tobytes())
+            rounds = file.tell() // (8 * _AT_ONCE) + 1
+            found = []
+            for number in range(rounds):
+                file.seek(0)
+                chunks = (np.frombuffer(chunk, np.int64) for chunk in iter(partial(file.read, 8 * _AT_ONCE), b""))
+                hashes = np.concatenate([np.empty(0, np.int64), *(some[some % rounds == number] for some in chunks)])
+                hashes.sort()
+                found.append(np.unique(hashes[1:][hashes[1:] == hashes[:-1]]))
+        self._hashes = np.sort(np.concatenate(found))
+
+    def among(self, group: Group) -> Bools:
+        """Return for each change of a group whether another change has one of its keys."""
+        known, repeated = self._hashes, np.zeros(len(group.steps), np.bool_)
+        for hashes in _hashes(group) if len(known) else ():
+            repeated |= known[np.searchsorted(known, hashes).clip(max=len(known) - 1)] == hashes
+        return repeated
+
+
+def _hashes(group: Group) -> Iterator[Ints]:
+    table, before, after = group.table, group.before, group.after
+    if before and after and not any(before.columns.differs_from(after.columns, position) for position in table.key):
+        before = None
+    for images in filter(None, (after, before)):
+        yield np.fromiter(map(hash, images.forms(table.key)), np.int64, len(group.steps)) ^ hash(table.name)

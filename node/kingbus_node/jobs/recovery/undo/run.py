@@ -1,0 +1,283 @@
+"""The steps of ``kingbus binlogs undo``. Everything is checked before the first row changes."""
+
+from __future__ import annotations
+
+import shlex
+import sqlite3
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.invert import MappedTable
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.table_names import TableName, TablePattern
+from kingbus_node.binlog.wanted import WantedGtids
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.recovery.inversion.cascades import cascades_of
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.inversion.tables import MatchedTable
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction, describe_counts
+from kingbus_node.jobs.recovery.undo.conflicts import ConflictFile, SkippedChange, skipped_changes
+from kingbus_node.jobs.recovery.undo.constraints import Constraints
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, PurgedTransactionError
+from kingbus_node.jobs.recovery.undo.plan import UndoPlan
+from kingbus_node.jobs.recovery.undo.since import LogSince, ReadBinlogs
+from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+from kingbus_node.jobs.recovery.undo.writer import Writer, prepare_session
+from kingbus_node.util.listing import list_some
+
+_LOCK: Final = "kingbus_undo"
+_LOCK_WAIT: Final = 30  # seconds; the server may still be committing or rolling back for a command that was killed
+_LISTED: Final = 100  # conflicts
+_NAMED_TABLES: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class UndoOptions:
+    tables: Sequence[TablePattern]
+    save_dir: Path
+    batch_rows: int
+    skip_conflicts: bool
+    accept_cascades: bool
+
+
+@dataclass(slots=True)
+class UndoResult:
+    """The outcome so far. Rows are counted once for each of their changes, but `conflicts` counts each row once."""
+
+    transactions: int = 0
+    rows: int = 0
+    rows_undone_before: int = 0
+    undone_by: str = ""  # the last transaction of an earlier run
+    taken_back_by: list[str] = field(default_factory=list)  # the transactions that have undone earlier runs
+    batches: int = 0
+    conflicts: int = 0
+    conflict_rows: list[SkippedChange] = field(default_factory=list)  # the first ones
+    saved_to: Path | None = None
+    is_finished: bool = True  # nothing was left to undo
+
+
+class ConflictsError(OperationError):
+    """Later work is in the way, and the user has not agreed to skip those rows."""
+
+
+class UndoRun:
+    """One run of the command. `confirm` raises OperationError unless the user agrees to what was shown."""
+
+    def __init__(
+        self,
+        session: DbaSession,
+        cluster: ClusterView,
+        read_binlogs: ReadBinlogs,
+        options: UndoOptions,
+        confirm: Callable[[], None],
+    ) -> None:
+        self.result = UndoResult()
+        self._session, self._cluster, self._read_binlogs = session, cluster, read_binlogs
+        self._options, self._confirm = options, confirm
+        self._ignores_case = read_variable(session, "lower_case_table_names") != "0"
+
+    def run(self, gtids: WantedGtids, places: Sequence[FilePosition]) -> None:
+        """Raises ConflictsError, CannotUndoError with the way out, other OperationErrors, ServerError and OSError."""
+        session = self._session
+        check_source(session, self._cluster)
+        session.perform(lambda: session.lock(_LOCK_WAIT, _LOCK), lambda: None)
+        wait_for_log(session, self._cluster)
+        with closing(Mistake(self._options.tables)) as mistake:
+            try:
+                mistake.read(self._cluster, gtids, places, session.tick)
+                self._undo(mistake)
+            except CannotUndoError as error:
+                raise _with_advice(error, mistake.origins) from error
+            except BinlogError as error:
+                raise OperationError(f"cannot read the cluster's binlogs: {error}") from error
+            except sqlite3.Error as error:
+                raise OperationError(f"cannot write a temporary file: {error}. Check the space in TMPDIR") from error
+
+    def _undo(self, mistake: Mistake) -> None:
+        session, result = self._session, self.result
+        result.transactions = len(mistake.origins)
+        _check_events(mistake.origins)
+        if not mistake.parts:
+            if self._options.tables:
+                others = list_some(sorted(map(str, mistake.other_tables)))
+                only = f", only {others}" if others else ""
+                raise OperationError(f"the transactions changed no table that --table names{only}. Check the pattern")
+            return
+        check_own_writes(session, mistake.origins)
+        since = LogSince(mistake, self._read_binlogs, self._fold)
+        since.catch_up(session)
+        result.rows_undone_before = sum(part.rows - part.left for part in mistake.parts)
+        result.undone_by, result.taken_back_by = since.undone_by, since.taken_back_by
+        file = ConflictFile(self._options.save_dir, mistake)
+        if result.rows_undone_before and file.path.exists():
+            result.saved_to = file.path
+        if not any(part.left for part in mistake.parts):
+            return
+        result.is_finished = False
+        since.check()
+        with closing(self._plan(mistake)) as plan:
+            self._describe(mistake, plan)
+            plan.check()
+            self._list_conflicts(plan, file)
+            session.perform(lambda: self._carry_out(plan, since, file), plan.show)
+
+    def _plan(self, mistake: Mistake) -> UndoPlan:
+        session = self._session
+        maps: dict[TableName, dict[MappedTable, Transaction]] = {}
+        for origin in mistake.origins:
+            for mapped in origin.transaction.maps:
+                if origin.parts[mapped.map.name].left:
+                    maps.setdefault(mapped.map.name, {}).setdefault(mapped, origin.transaction)
+        keys = read_foreign_keys(session, maps, may_list=session.grants.has("PROCESS"))
+        inverter = prepare_session(session, mistake)
+        tables: dict[TableName, UndoTable] = {}
+        for name, described in maps.items():
+            searched = [column for key in keys if self._is_same(key.parent, name) for column in key.referenced]
+            searched += [column for key in keys if self._is_same(key.child, name) for column in key.columns]
+            # SQL stores a JSON document without the free space that updates in place have left in it.
+            matched = MatchedTable.read(session, described, searched, compares_json_sizes=inverter is not None)
+            tables[name] = UndoTable(session, matched)
+        self._check_unlogged_changes(mistake, tables, keys)
+        constraints = Constraints(session, mistake, tables)
+        for key in keys:
+            parent, child = (
+                next((table for name, table in tables.items() if self._is_same(name, end)), None)
+                for end in (key.parent, key.child)
+            )
+            constraints.add_foreign_key(key, parent, child)
+        writer = Writer(session, inverter, tables, mistake.largest_row)
+        return UndoPlan(session, mistake, tables, constraints, writer, self._options.batch_rows)
+
+    def _check_unlogged_changes(
+        self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
+    ) -> None:
+        """Refuse changes of which the binlog has only a part."""
+        acting = [] if self._options.accept_cascades else [key for key in keys if key.on_delete or key.on_update]
+        cascades = {
+            name: cascades_of([key for key in acting if self._is_same(key.parent, name)], table.matched)
+            for name, table in tables.items()
+        }
+        if not any(cascades.values()) and not any(table.matched.depends_on_time_zone for table in tables.values()):
+            return
+        for batch in mistake.batches(self._options.batch_rows):
+            self._session.tick()
+            for part, _, _, run in batch.pieces:
+                refuse, name = part.origin.transaction.cannot_undo, part.table
+                if run.before and run.table.absent and tables[name].matched.depends_on_time_zone:
+                    reason = f"changed {name}, in which a stored column depends on the time zone, and was not logged"
+                    raise refuse(Obstacle.GENERATED_COLUMN, reason)
+                for cascade in cascades[name] if run.hides_cascades else ():
+                    if any(map(cascade.acts_on, run.changes())):
+                        part.origin.transaction.tables[cascade.child or name] = None
+                        raise refuse(
+                            Obstacle.CASCADE,
+                            f"changed {name}, from where a foreign key may have cascaded to {cascade.child}. The "
+                            "binlog lacks those rows. To undo only what was logged, add --accept-cascades",
+                        )
+
+    def _describe(self, mistake: Mistake, plan: UndoPlan) -> None:
+        session, origins, note = self._session, mistake.origins, self._session.observer.note
+        named = origins[0].name if len(origins) == 1 else f"{len(origins):,} transactions"
+        note(f"To undo on {session.address}: {named}")
+        for line in describe_counts(mistake.counts()):
+            note(f"  {line}")
+        if done := self.result.rows_undone_before:
+            note(f"An earlier run has undone or skipped {done:,} of {done + plan.steps:,} row changes.")
+        status = read_binlog_status(session)
+        if status is not None and status.filters:
+            note(f"The source has {' and '.join(status.filters)}: changes that it has not logged are not undone.")
+        if session.observer.dry_run and any(table.may_have_triggers for table in plan.tables.values()):
+            note("Kingbus applies these changes as row events, which run no triggers. This SQL would run them.")
+
+    def _list_conflicts(self, plan: UndoPlan, file: ConflictFile) -> None:
+        """Show and save the conflicts, if there are any. Raises ConflictsError unless they are to be skipped."""
+        session, result, skips = self._session, self.result, self._options.skip_conflicts
+        result.conflicts = plan.ledger.count()
+        if not result.conflicts:
+            return
+
+        def changes() -> Iterator[SkippedChange]:
+            for change in skipped_changes(plan.batches(), plan.ledger, plan.tables):
+                session.tick()
+                yield change
+
+        def save() -> None:
+            file.save(changes())
+            result.saved_to = file.path
+
+        shown, result.conflict_rows = result.conflict_rows, list(islice(filter(_is_cause, changes()), _LISTED))
+        rows = "1 row conflicts" if result.conflicts == 1 else f"{result.conflicts:,} rows conflict"
+        session.observer.note(f"{rows} with later work{', and will be skipped' if skips else ''}:")
+        for change in result.conflict_rows:
+            if change not in shown:
+                session.observer.note(f"  {change.describe()}")
+        if result.conflicts > _LISTED:
+            session.observer.note(f"  and {result.conflicts - _LISTED:,} more")
+        if skips or result.conflicts > _LISTED:
+            session.perform(save, lambda: None)
+        if not skips:
+            done = f"the undo has stopped after {result.rows:,} rows" if result.rows else "nothing was changed"
+            saved = f" The whole list is in {result.saved_to}." if result.saved_to else ""
+            raise ConflictsError(f"{rows} with later work, so {done}.{saved} To undo the rest, add --skip-conflicts")
+
+    def _carry_out(self, plan: UndoPlan, since: LogSince, file: ConflictFile) -> None:
+        if plan.ledger.count_skipped(range(plan.steps)) == plan.steps:
+            return
+        self._confirm()
+        wait_for_log(self._session, self._cluster)  # the check and the question may have taken long
+        since.catch_up(self._session)
+        if since.undone_by != self.result.undone_by:
+            raise OperationError(f"{since.undone_by} has undone some of the rows meanwhile. Run the command again")
+        since.check()
+        for batch in plan.batches():
+            if rows := plan.undo(batch, lambda: self._list_conflicts(plan, file)):
+                self.result.rows += rows
+                self.result.batches += 1
+            plan.report("Undone", batch)
+
+    def _fold(self, name: str) -> str:
+        return name.lower() if self._ignores_case else name
+
+    def _is_same(self, one: TableName, other: TableName) -> bool:
+        return all(self._fold(a or "") == self._fold(b or "") for a, b in zip(one, other, strict=True))
+
+
+def _is_cause(change: SkippedChange) -> bool:
+    return change.is_cause
+
+
+def _check_events(origins: Sequence[Origin]) -> None:
+    prepared = {origin.xid for origin in origins if origin.transaction.is_prepared}
+    for origin in origins:
+        if origin.transaction.refusal is not None:
+            raise origin.transaction.refusal
+        if origin.ends_xa and origin.xid not in prepared:
+            reason = "only ends an XA transaction. Name its XA PREPARE, which `kingbus binlogs search` lists"
+            raise origin.transaction.cannot_undo(Obstacle.XA, reason)
+
+
+def _with_advice(refusal: CannotUndoError, origins: Sequence[Origin]) -> CannotUndoError:
+    """Add the command that restores the tables on a spare server, as they were before the transactions."""
+    names = list(dict.fromkeys(str(table) for origin in origins for table in origin.transaction.tables))
+    tables = names if 0 < len(names) <= _NAMED_TABLES else ["DATABASE.TABLE"]
+    command = ["kingbus", "restore", "--config", "FILE", "--into", "HOST:PORT"]
+    command += [word for table in tables for word in ("--table", table)]
+    if isinstance(refusal, PurgedTransactionError):
+        command += ["--before-gtid", refusal.gtid]
+    elif origins and refusal.obstacle is not Obstacle.NOT_IN_BINLOG:
+        command += ["--before-gtid" if origins[0].has_gtid else "--until-position", origins[0].name]
+    else:
+        command += ["--until", "TIME"]
+    advice = f"To get the old rows from a backup, on a spare server: `{shlex.join(command)}`"
+    return CannotUndoError(f"cannot undo: {refusal}. {advice}", refusal.obstacle)

@@ -1,0 +1,114 @@
+"""Read the log from a mistake to its end, for what the rows alone cannot show.
+
+Each transaction of an undo ends with a savepoint for each `Part` that it has worked on. The name says how many changes
+are left. A server logs a savepoint inside its transaction, and a replica logs it again. So the record is committed with
+the rows, outlasts a failover, needs no privilege, and leaves nothing on the server.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple, TypeAlias
+
+from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Run
+from kingbus_node.jobs.recovery.search.scanner import Scanner
+from kingbus_node.jobs.recovery.undo.alterations import altered_tables
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, part_digest
+
+ReadBinlogs: TypeAlias = Callable[[FilePosition, int], Iterator[Run | Gap]]
+"""Yields the cluster's binlogs from a transaction on, given its start and its commit time."""
+
+_SAVEPOINT: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(\d{1,19})[`\"]?")
+_XA_OUTCOME: Final = re.compile(rb"XA (COMMIT|ROLLBACK) (.*)", re.DOTALL)
+_QUIET_BYTES: Final = 64 << 20  # of binlogs that are read without showing progress
+
+
+def savepoint_name(part: Part, left: int) -> str:
+    """Return the record that only `left` changes of a part have yet to be undone. Later releases must recognise it."""
+    return f"kingbus_undo_{part.digest}_{left}"
+
+
+class _Link(NamedTuple):
+    """The changes to a table of an undo, or of the undo of such changes."""
+
+    first: bytes  # the digest of the undo with which the series began
+    table: TableName
+    removes_mistake: bool
+
+
+class LogSince:
+    """The log after the start of a mistake. Reading it lowers `Part.left`."""
+
+    def __init__(self, mistake: Mistake, read: ReadBinlogs, fold: Callable[[str], str]) -> None:
+        self.undone_by = ""  # the last transaction that has undone some of it
+        self._origins, self._read, self._fold = mistake.origins, read, fold
+        self._parts = {part.digest.encode(): part for part in mistake.parts}
+        self._links: dict[bytes, _Link] = {}  # by digest
+        self._taken_back: dict[bytes, str] = {}  # the transaction that has undone an undo, by the undo's digest
+        self._tables = {part.table for part in self._parts.values()}
+        self._prepared = [origin for origin in mistake.origins if origin.transaction.is_prepared and origin.parts]
+        self._commits: dict[Origin, bool] = {}  # whether each of those that has ended was committed
+        self._alterations: dict[TableName, tuple[FilePosition, str]] = {}  # the last of each table
+        self._gap: Gap | None = None
+        self._scanner = Scanner(Criteria(kinds=frozenset()), None, self._watch)
+
+    @property
+    def taken_back_by(self) -> list[str]:
+        """The transactions that have undone an earlier undo, and so have made some of the mistake again."""
+        return list(dict.fromkeys(self._taken_back.values()))
+
+    def catch_up(self, session: DbaSession) -> None:
+        """Read what has not been read yet. Raises OperationError."""
+        first = self._origins[0]
+        for run in self._read(self._scanner.last or first.start, first.committed):
+            for found in self._scanner.scan(run) if isinstance(run, Run) else [run]:
+                if isinstance(found, Gap) and found.is_temporary:
+                    raise OperationError(f"{found.reason}. Nothing was changed. Run the command again")
+                self._gap = self._gap or (found if isinstance(found, Gap) else None)
+                session.tick()
+                if self._scanner.scanned > _QUIET_BYTES:
+                    session.observer.progress("Read the binlogs since then", self._scanner.scanned, 0)
+
+    def check(self) -> None:
+        """Raise CannotUndoError if the log shows that the changes that are left cannot be undone."""
+        if self._gap is not None:
+            reason = f"is followed by a gap in the binlogs, which may hide DDL or an earlier undo: {self._gap.reason}"
+            raise self._origins[0].transaction.cannot_undo(Obstacle.NOT_IN_BINLOG, reason)
+        for origin in self._prepared:
+            if origin not in self._commits:
+                reason = "is an XA transaction that is only prepared. XA ROLLBACK takes it back"
+                raise origin.transaction.cannot_undo(Obstacle.XA, reason)
+            if not self._commits[origin]:
+                raise origin.transaction.cannot_undo(Obstacle.XA, "is an XA transaction that was rolled back")
+        for part in self._parts.values():
+            place, name = self._alterations.get(part.table, (None, ""))
+            if part.left and place is not None and place.reaches(part.origin.start):
+                reason = f"changed {part.table}, which {name} has since altered, emptied, renamed or dropped"
+                raise part.origin.transaction.cannot_undo(Obstacle.TABLE_CHANGED, reason)
+
+    def _watch(self, statement: Statement, name: str, place: FilePosition) -> None:
+        if found := _SAVEPOINT.fullmatch(statement.data):
+            if part := self._parts.get(found[1]):
+                part.left, self.undone_by = min(part.left, int(found[2])), name
+                digest = part_digest(name, part.table).encode()
+                self._links[digest] = _Link(digest, part.table, removes_mistake=True)
+            elif link := self._links.get(found[1]):
+                digest = part_digest(name, link.table).encode()
+                self._links[digest] = link._replace(removes_mistake=not link.removes_mistake)
+                if link.removes_mistake:
+                    self._taken_back[link.first] = name
+                else:
+                    self._taken_back.pop(link.first, None)
+        elif found := _XA_OUTCOME.fullmatch(statement.data):
+            for origin in self._prepared:
+                if origin.xid == found[2] and place.reaches(origin.start):
+                    self._commits.setdefault(origin, found[1] == b"COMMIT")
+        else:
+            self._alterations |= dict.fromkeys(altered_tables(statement, self._tables, self._fold), (place, name))

@@ -1,0 +1,83 @@
+"""Check that a server is the cluster's source and takes writes, and that the cluster has all that it has committed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.history import check_history
+from kingbus_node.jobs.recovery.undo.mistake import Origin
+
+_ARRIVAL_WAIT: Final = 20.0  # seconds
+
+
+def check_source(session: DbaSession, cluster: ClusterView) -> None:
+    """Raise OperationError unless the server is the writable source of the cluster's history."""
+    address, expected = session.address, cluster.source_identity
+    identity = read_identity(session, as_member=False)
+    if session.dialect.flavor is not cluster.flavor or identity.name != expected.name:
+        raise OperationError(
+            f"{address} is not the cluster's source, which the nodes know as {cluster.source}. Give --source the "
+            "address at which this machine reaches that server",
+            Reason.POSITION,
+        )
+    check_writable(session)
+    comparison = compare(read_gtids(session).executed, cluster.state)
+    if missing := comparison.missing(ignore_unknown_domains=True):
+        raise OperationError(
+            f"{address} lacks transactions that the cluster has ({missing}): it is a copy of the source, or was reset. "
+            "See `kingbus status`",
+            Reason.POSITION,
+        )
+    check_history(cluster.binlogs.read_from_gtid, cluster.state, session.login, address)
+
+
+def check_writable(session: DbaSession) -> None:
+    """Raise OperationError if the server is read-only. An administrator could write there, but must not."""
+    if read_variable(session, "read_only") not in ("0", "OFF"):
+        raise OperationError(
+            f"{session.address} is read-only, so it is a replica, or is being replaced. Run the command again when "
+            "`kingbus status` shows a source that takes writes",
+            Reason.IN_USE,
+        )
+
+
+def check_own_writes(session: DbaSession, origins: Iterable[Origin]) -> None:
+    """Raise OperationError if the server replicates, and a transaction was written by another server."""
+    own = read_identity(session, as_member=False).server_id
+    foreign = next((origin for origin in origins if origin.server_id != own), None)
+    if foreign and any(channel.connected or channel.applying for channel in read_channels(session)):
+        raise OperationError(
+            f"{session.address} is a replica, and {foreign.name} was written by the server with server_id "
+            f"{foreign.server_id}. An undo here would not reach that server. Use a cluster that reads from there",
+            Reason.IN_USE,
+        )
+
+
+def wait_for_log(session: DbaSession, cluster: ClusterView) -> None:
+    """Wait until the cluster has what the source has now, and so any earlier undo. Raises OperationError."""
+    gtids = read_gtids(session).executed
+    end = read_binlog_end(session) if cluster.by_position else None
+
+    def has_arrived() -> bool:
+        cluster.refresh()
+        last = cluster.state.file
+        if end is not None:
+            return last is not None and last.source_end.reaches(end)
+        return not compare(gtids, cluster.state).errant()
+
+    if not session.wait_until(has_arrived, _ARRIVAL_WAIT):
+        raise OperationError(
+            f"the cluster lacks the last transactions of {session.address}, among which may be DDL or an earlier undo. "
+            "Run the command again when `kingbus status` shows that it has caught up",
+            Reason.POSITION,
+        )

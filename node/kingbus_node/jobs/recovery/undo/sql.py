@@ -1,0 +1,100 @@
+"""The SQL that undoes a change of one row: for a dry run, and where row events cannot be used. No I/O.
+
+It is exact under `SQL_SESSION`, except for the JSON documents that `check_spelling` refuses.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Final
+
+from kingbus_node.binlog.invert import RowChange
+from kingbus_node.binlog.table_map import ColumnType
+from kingbus_node.binlog.values import has_sql_types, json_text
+from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
+from kingbus_node.jobs.recovery.inversion.forms import EXACT_SESSION, Field
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+
+SQL_SESSION: Final = f"{EXACT_SESSION}, foreign_key_checks = 0, unique_checks = 1"
+"""Foreign keys are checked beforehand, on the final state. The server would also cascade to rows of later work."""
+
+_CODECS: Final = {"utf8mb4": "utf-8", "utf8mb3": "utf-8", "utf8": "utf-8", "latin1": "cp1252", "ascii": "ascii"}
+_ESCAPES: Final = str.maketrans({"\n": "\\n", "\r": "\\r", "\t": "\\t"})
+_MEMBER: Final = re.compile(r"'((?:[^']|'')*)'")
+
+
+def inverse_sql(table: UndoTable, change: RowChange, columns: Collection[int] | None = None) -> str:
+    """Return the statement that undoes a change; '' if that needs none. An update is undone in those of `columns` that
+    it has changed, by default in all of those.
+    """
+    name = quote_table(table.name)
+    before, after = (None if image is None else change.table.values(image) for image in (change.before, change.after))
+    if before is None:
+        return f"DELETE FROM {name} WHERE {_condition(table, after or {})}"
+    if after is None:
+        values = ", ".join(_literal(table, field, before[field.position]) for field in table.fields_at(table.plain))
+        return f"INSERT INTO {name} ({', '.join(map(quote_name, table.names(table.plain)))}) VALUES ({values})"
+    undone = [at for at in table.plain if before[at] != after[at] and (columns is None or at in columns)]
+    assignments = [
+        *(f"{quote_name(one.name)} = {_literal(table, one, before[one.position])}" for one in table.fields_at(undone)),
+        # Or the server would set it to the present time.
+        *(f"{column} = {column}" for column in map(quote_name, table.names(table.stamped.difference(undone)))),
+    ]
+    return f"UPDATE {name} SET {', '.join(assignments)} WHERE {_condition(table, after)}" if undone else ""
+
+
+def check_spelling(table: UndoTable, change: RowChange) -> None:
+    """Raise CannotUndoError if SQL cannot spell an old value of a row."""
+    before, after = (change.table.values(image) if image else {} for image in (change.before, change.after))
+    for position in table.documents:
+        if (data := before.get(position)) and data != after.get(position) and has_sql_types(data):
+            raise CannotUndoError(
+                f"a JSON value in {table.name} holds a DECIMAL, a time or bytes, which SQL would turn into another "
+                "type. Only an account that may run BINLOG statements can bring it back",
+                Obstacle.NOT_APPLIED,
+            )
+
+
+def _condition(table: UndoTable, row: Mapping[int, bytes | None]) -> str:
+    conditions = []
+    for field in table.fields_at(table.key):
+        name, data = quote_name(field.name), row[field.position]
+        if data is None:
+            conditions.append(f"{name} IS NULL")
+        elif field.column.type is ColumnType.JSON:
+            conditions.append(f"{field.expression} = '{field.form(data)}'")
+        elif field.is_string and table.lookup.is_scan:
+            conditions.append(f"CAST({name} AS BINARY) = {_string(field.string(data), 'binary')}")
+        else:
+            conditions.append(f"{name} = {_literal(table, field, data)}")
+    return " AND ".join(conditions) + (" LIMIT 1" if table.lookup.is_scan else "")
+
+
+def _literal(table: UndoTable, field: Field, data: bytes | None) -> str:
+    if data is None:
+        return "NULL"
+    if field.is_string:
+        return _string(field.string(data), field.charset)
+    if field.column.type is ColumnType.JSON:
+        return f"CAST({_string(json_text(data).encode(), 'utf8mb4')} AS JSON)"
+    form = field.form(data)
+    if field.column.type not in (ColumnType.ENUM, ColumnType.SET):
+        return field.literal(form)
+    # The number is exact, whereas the server's list of members may have lost characters.
+    members = enumerate(_MEMBER.findall(table.matched.definition.columns[field.position].declaration))
+    is_enum = field.column.type is ColumnType.ENUM
+    names = ",".join(name for at, name in members if (int(form) == at + 1 if is_enum else int(form) >> at & 1))
+    shown = re.sub(r"[^\w ,.+-]", "?", names)
+    return f"{field.literal(form)} /* {shown} */"
+
+
+def _string(data: bytes, charset: str) -> str:
+    """Return text as text if it survives the conversion from UTF-8 and a terminal, and anything else in hex."""
+    with suppress(UnicodeDecodeError, KeyError):
+        literal = quote(data.decode("ascii" if charset == "binary" else _CODECS[charset])).translate(_ESCAPES)
+        if literal.isprintable():
+            return f"_binary {literal}" if charset == "binary" else literal
+    return f"_{charset} X'{data.hex()}'"

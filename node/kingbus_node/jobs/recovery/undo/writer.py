@@ -1,0 +1,184 @@
+"""Change rows on the source so that it logs them like any others: whole, with its own server_id and the present time.
+
+Row events in BINLOG statements are exact, and run no triggers. The server does not pass them on, but logs what they do.
+An account that may not run them, as on a managed service, uses SQL instead, in tables without triggers.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import Final, TypeAlias
+
+from kingbus_node.binlog.invert import RowChange, RowRun
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.row_events import log_whole_rows
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.jobs.recovery.inversion.applier import (
+    EVENT_BYTES,
+    Inverter,
+    check_applier_settings,
+    check_statement_size,
+)
+from kingbus_node.jobs.recovery.inversion.lookup import in_groups
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.undo.groups import Group
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Piece
+from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION, check_spelling, inverse_sql
+from kingbus_node.jobs.recovery.undo.survey import Assignment
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+
+_Write: TypeAlias = RowRun | RowChange | str
+
+_RESET_TIME: Final = "SET SESSION timestamp = DEFAULT"
+_STATEMENTS_AT_ONCE: Final = 500
+_STATEMENT_OVERHEAD: Final = 64 << 10  # bytes, for a table map or the columns' names
+_LOCK_WAIT: Final = 10  # seconds, during which the rows that are locked already keep others waiting
+
+
+def prepare_session(session: DbaSession, mistake: Mistake) -> Inverter | None:
+    """Prepare a session, which changes nothing else. Return None if its account may not run BINLOG statements. Raises
+    CannotUndoError and ServerError.
+    """
+    if denied := log_whole_rows(session):
+        raise CannotUndoError(
+            f"{session.login.user} may not set {denied} for its session, without which the undo would not be logged "
+            f"as whole rows. Make that the default of {session.address}, or use another account",
+            Obstacle.SETTINGS,
+        )
+    session.connection.run([
+        SQL_SESSION,
+        f"SET SESSION innodb_lock_wait_timeout = {_LOCK_WAIT}",
+        "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",  # locks no gaps, in which applications insert
+    ])  # fmt: skip
+    inverter = Inverter(session.dialect, mistake.origins[-1].transaction.format_description)
+    # The first statement leaves a state that only the others end, so they are tried before it too.
+    return inverter if _may_run(session, [*inverter.opening[1:], *inverter.opening]) else None
+
+
+def _may_run(session: DbaSession, statements: Sequence[str]) -> bool:
+    with suppress(Refused, QueryError):
+        session.connection.run(statements)
+        return True
+    return False
+
+
+class Writer:
+    """A prepared session's way to undo changes. Methods raise ServerError and OperationError."""
+
+    def __init__(
+        self, session: DbaSession, inverter: Inverter | None, tables: Mapping[TableName, UndoTable], largest_row: int
+    ) -> None:
+        """Raises CannotUndoError if that way would not work on the tables, or for a row of that many bytes."""
+        self.uses_events = inverter is not None
+        self._session, self._inverter, self._tables = session, inverter, tables
+        self._resets_time = _may_run(session, [_RESET_TIME])  # secure_timestamp can forbid it
+        self._clock = float(session.value("SELECT UNIX_TIMESTAMP(NOW(6))")) - time.monotonic()
+        if self.uses_events:
+            check_applier_settings(session, tables)
+        elif table := next((table for table in tables.values() if table.may_have_triggers), None):
+            raise self._refusal_of_triggers(table)
+        size = max(largest_row, EVENT_BYTES)
+        check_statement_size(session, (size * 4 // 3 if self.uses_events else size * 2) + _STATEMENT_OVERHEAD)
+
+    def _refusal_of_triggers(self, table: UndoTable) -> CannotUndoError:
+        user, privileges = self._session.login.user, " and ".join(self._session.dialect.replay_session_privileges)
+        problem = "has triggers" if table.sees_triggers else f"may have triggers ({user} lacks TRIGGER to see them)"
+        return CannotUndoError(
+            f"{table.name} {problem}, which SQL would run again, and {user} may not run BINLOG statements. Use an "
+            f"account with {privileges}, or leave that table out with --table",
+            Obstacle.TRIGGERS,
+        )
+
+    def check_values(self, pieces: Sequence[Piece]) -> None:
+        """Raise CannotUndoError unless the old values of these rows can be written exactly."""
+        for piece in () if self.uses_events else pieces:
+            table = self._tables[piece.part.table]
+            for change in piece.run.changes() if table.documents else ():
+                check_spelling(table, change)
+
+    def write(self, pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]) -> bool:
+        """Undo pieces, newest first, in the open transaction. Return whether that has changed a row."""
+        has_written = False
+        for statements in self._packets(pieces, groups, assignments):
+            self._session.run(*statements)
+            self._session.tick()
+            has_written = True
+        if self._resets_time:  # row events have set it
+            self._session.run(_RESET_TIME)
+        return has_written
+
+    def readable(self, pieces: Sequence[Piece], assignments: Mapping[int, Assignment]) -> Iterator[str]:
+        """Yield SQL that has the effect of `write`, except that it runs triggers."""
+        for piece in pieces:
+            for step, change in reversed(list(zip(piece.steps, piece.run.changes(), strict=True))):
+                columns = assignments[step].columns if step in assignments else None
+                if statement := inverse_sql(self._tables[piece.part.table], change, columns):
+                    yield statement
+
+    def _packets(
+        self, pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]
+    ) -> Iterator[list[str]]:
+        """Yield the statements that can be sent together."""
+        if self._inverter is None:
+            yield from in_groups(self.readable(pieces, assignments), _STATEMENTS_AT_ONCE)
+            return
+        # A generated column is computed in the zone that its writer most likely had.
+        is_local = any(group.table.uses_time_zone for group in groups)
+        for is_sql, writes in groupby(_writes(pieces, groups, assignments), lambda write: isinstance(write, str)):
+            if is_sql:
+                yield from in_groups(map(str, writes), _STATEMENTS_AT_ONCE)
+                continue
+            changes = [write for write in writes if not isinstance(write, str)][::-1]
+            for statement in self._inverter.statements(changes, int(self._clock + time.monotonic())):
+                if is_local:
+                    yield ["SET SESSION time_zone = @@GLOBAL.time_zone", statement]
+                    yield [SQL_SESSION]
+                else:
+                    yield [statement]
+
+
+def _writes(
+    pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]
+) -> Iterator[_Write]:
+    """Yield the changes to invert, newest first. An update has only its key and the columns that are undone."""
+    updates = {group.run.table: _Updates(group) for group in groups if group.before and group.after}
+    for piece in pieces:
+        if piece.run.before is None or piece.run.after is None:
+            yield piece.run
+        else:
+            yield from updates[piece.run.table].writes(piece, assignments)
+
+
+class _Updates:
+    def __init__(self, group: Group) -> None:
+        assert group.before is not None
+        assert group.after is not None
+        self._table, mapped = group.table, group.run.table
+        self._rows = {step: row for row, step in enumerate(group.steps)}
+        self._finder = mapped if self._table.lookup.is_scan else mapped.only(self._table.key)
+        self._keys = group.after.columns.images(position for position, _ in self._finder.columns)
+        # A row that needs no tracing has all of these as its update left them, whether that changed them or not.
+        self._columns = self._table.with_results(group.changed, mapped)
+        self._written = mapped.only(self._columns)
+        self._values = group.before.columns.images(self._columns) if self._columns else []
+
+    def writes(self, piece: Piece, assignments: Mapping[int, Assignment]) -> Iterator[_Write]:
+        first, usual = self._rows[piece.step], Assignment(self._columns)
+        if not assignments or all(assignments.get(step, usual) == usual for step in piece.steps):
+            rows = slice(first, first + piece.run.rows)
+            if self._columns:
+                yield RowRun(self._written, self._values[rows], self._keys[rows], after_table=self._finder)
+            return
+        for number, change in reversed(list(enumerate(piece.run.changes()))):
+            columns, is_sql = assignments.get(piece.step + number, usual)
+            if is_sql:
+                check_spelling(self._table, change)
+                yield inverse_sql(self._table, change, columns)
+            elif columns:
+                written = change.table.only(columns)
+                image = written.image(change.table.values(change.before or b""))
+                yield RowChange(written, image, self._keys[first + number], after_table=self._finder)
