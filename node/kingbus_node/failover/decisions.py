@@ -149,10 +149,8 @@ def protected_servers(seen: Observation, status: PolledServer, *, has_lapsed: bo
     """
     source = seen.source
     was_protected = seen.is_protected and not has_lapsed
-    # A restart turns semi-sync off, but no client gets in before Kingbus has turned it on again.
-    is_unopened = was_protected and status.access.is_fenced and status.access.is_read_only and not status.mode_changed
     is_safe = (
-        (is_unopened or not status.risks)
+        ((was_protected and status.is_unopened) or not status.risks)
         and not why_starts_unfenced(source, status, seen.state)
         and (was_protected or (seen.is_acknowledging(source) and not seen.errant_gtids(status)))
     )

@@ -89,7 +89,16 @@ class Observation:
 
     @property
     def is_protected(self) -> bool:
-        return str(self.source) in self.metadata.protected
+        return str(self.source) in self.metadata.protected and not self.was_last_seen_at_risk
+
+    @property
+    def was_last_seen_at_risk(self) -> bool:
+        """Whether the source's last answer, before it fell silent, showed a risk. The log may not have that yet."""
+        poll = self.poll(self.source)
+        if poll.status is None or poll.current is not None or poll.outdated or self.metadata.promotion is not None:
+            return False
+        then = self.with_poll(self.source, replace(poll, error=None, age=0.0))
+        return bool(poll.status.risks) and not poll.status.is_unopened and not then.why_not_source()
 
     def is_acknowledging(self, source: Address) -> bool:
         reader = self.reader

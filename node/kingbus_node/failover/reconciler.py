@@ -83,9 +83,7 @@ class TopologyReconciler:
                 server.stop_writes(self._topology.deadline())
             elif decision.action is SourceAction.ENFORCE_SEMI_SYNC:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
-                # It is unprotected until the log has the earlier, unacknowledged commits.
-                others = [name for name in seen.metadata.protected if name != str(source)]
-                self._topology.record(leader_term, Metadata.protected.to(others))
+                self._end_protection(leader_term, seen)  # until the log has the earlier, unacknowledged commits
                 server.enable_semi_sync(self._topology.deadline())
                 self._ingest.resume()  # reconnect as a semi-sync replica
             else:
@@ -156,8 +154,14 @@ class TopologyReconciler:
         if changes := seen.metadata.difference(start_changes(seen.source, status, seen.metadata)):
             self._topology.record(leader_term, changes)
 
+    def _end_protection(self, leader_term: LeaderTerm, seen: Observation) -> None:
+        others = [name for name in seen.metadata.protected if name != str(seen.source)]
+        self._topology.record(leader_term, Metadata.protected.to(others))
+
     def record_protection(self, leader_term: LeaderTerm) -> None:
         seen = self._topology.observe()
+        if seen.was_last_seen_at_risk and str(seen.source) in seen.metadata.protected:
+            self._end_protection(leader_term, seen)
         status = seen.status(seen.source)
         if status is None or seen.why_not_source():
             return  # keep the state from when it was last reachable

@@ -132,6 +132,21 @@ def test_restarted_source_stays_protected_while_it_is_fenced(was_opened, protect
     assert protected_servers(watched(status), status, has_lapsed=False) == protected
 
 
+@pytest.mark.parametrize("risk", [{"other_readers": ("has other readers",)}, {"semi_sync": NO_SEMI_SYNC}])
+def test_source_that_dies_right_after_a_poll_that_showed_a_risk_is_unprotected(risk):
+    last = LastPoll(source_status(**risk), "lost")
+    assert "may be lost" in watched(last).possible_loss()
+    assert watched(replace(last, outdated=True)).is_protected  # Kingbus has corrected it since
+
+
+def test_last_poll_of_an_unopened_or_another_server_does_not_end_protection():
+    unopened = source_status(access=FENCED, semi_sync=NO_SEMI_SYNC, mode_changed=False)
+    assert watched(LastPoll(unopened, "lost")).is_protected
+    emptied = LastPoll(source_status(1, semi_sync=NO_SEMI_SYNC), log_gtids=source_status().gtids.executed)
+    assert watched(emptied).why_not_source()
+    assert watched(replace(emptied, error="lost")).is_protected
+
+
 def test_change_of_a_ready_candidate_does_not_interrupt_the_reported_protection():
     seen = watched().with_poll(DB2, LastPoll(replica_status(), outdated=True))
     assert (protection(seen.for_status(), []).state, seen.promotable()) == ("protected", [])

@@ -81,3 +81,8 @@ class PolledServer:
     def risks(self) -> tuple[str, ...]:
         """The reasons why clients may see commits that the cluster lacks. Fencing ends all but `binlog_filters`."""
         return (*semi_sync_risks(self.semi_sync), *self.other_readers, *self.binlog_filters)
+
+    @property
+    def is_unopened(self) -> bool:
+        """Whether it has been fenced since its start. A restart turns semi-sync off, but no client has got in."""
+        return self.access.is_fenced and self.access.is_read_only and not self.mode_changed
