@@ -25,7 +25,7 @@ from contextlib import closing
 from typing import Final
 
 from kingbus_node.admin.bodies import BootstrapRequest
-from kingbus_node.admin.bootstrap_result import BootstrapResult
+from kingbus_node.api.cluster import BootstrapResult
 from kingbus_node.archive.cache import unpack
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in

@@ -14,28 +14,18 @@ from kingbus_node import __version__
 from kingbus_node.admin import binlog_search, download
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.bodies import BootstrapRequest
-from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
 from kingbus_node.admin.metrics import Metrics
-from kingbus_node.admin.views import (
-    ArchiveStatus,
-    BackupVerification,
-    Binlog,
-    BinlogPosition,
-    Counters,
-    Health,
-    QueryConnections,
-    RepairResult,
-    Replica,
-    Status,
-    Storage,
-)
+from kingbus_node.admin.views import Counters
+from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification, Binlog, BinlogPosition, RepairResult, Storage
+from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, QueryConnections, Status
+from kingbus_node.api.replicas import Replica
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
-from kingbus_node.config.watcher import ConfigStatus, ConfigWatcher
+from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.history import last_failover, later_promotion
 from kingbus_node.failover.state import is_primary

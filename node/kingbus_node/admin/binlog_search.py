@@ -25,7 +25,7 @@ import numpy as np
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.local_files import Boundary, LocalFiles, time_before
-from kingbus_node.admin.views import Binlog, BinlogPosition
+from kingbus_node.api.binlogs import Binlog, BinlogPosition
 from kingbus_node.binlog.commit_time import SECOND, CommitTime, application_commit_time
 from kingbus_node.binlog.constants import GTID_EVENTS
 from kingbus_node.binlog.errors import BinlogError

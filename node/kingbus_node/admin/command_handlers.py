@@ -14,17 +14,17 @@ from typing import TypeVar
 from aiohttp import web
 
 from kingbus_node.admin import bodies
-from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
-from kingbus_node.admin.views import BinlogPosition, Node, PurgeResult, RepairResult, Serving
+from kingbus_node.admin.views import Node
+from kingbus_node.api.binlogs import BinlogPosition, PurgeResult, RepairResult
+from kingbus_node.api.cluster import BootstrapResult, ConfigStatus
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.replicas import Serving
+from kingbus_node.api.source import SourceDetails
 from kingbus_node.cluster.forwarding import LeaderlessError
-from kingbus_node.config.watcher import ConfigStatus
-from kingbus_node.failover.rejoin import RejoinCheck
-from kingbus_node.failover.state import DrainResult, Primary, PromotionResult
-from kingbus_node.ingest.status import SourceDetails
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.errors import CommandRejected, Rejection
 

@@ -13,7 +13,9 @@ from inspect import signature
 from types import MethodType
 from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar, cast
 
-from kingbus_node.admin.views import Serving, UserFilter
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.replicas import Serving, UserFilter
+from kingbus_node.api.source import SourceDetails
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.cluster import Cluster
@@ -26,11 +28,9 @@ from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import replica_address, serving_nodes
-from kingbus_node.failover.rejoin import RejoinCheck
-from kingbus_node.failover.state import DrainResult, Primary, PromotionResult
 from kingbus_node.healing.errant_files import with_dismissed
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
+from kingbus_node.ingest.status import settings_view, source_view
 from kingbus_node.ingest.switch import COMMIT_TIMEOUT, SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.retention.controller import RetentionController

@@ -7,25 +7,25 @@ from typing import Any, Final
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from kingbus_node.admin import bodies, views
-from kingbus_node.admin.bootstrap_result import BootstrapResult
-from kingbus_node.cluster.log_transfer import CopyProgress
-from kingbus_node.failover.state import PromotionResult
-from kingbus_node.retention.disconnected_replicas import ReaderAtRisk
+from kingbus_node.admin import bodies
+from kingbus_node.api.binlogs import ArchiveStatus, BinlogPosition, PurgeResult, RepairResult
+from kingbus_node.api.cluster import BootstrapResult, CopyProgress, Health, HistorySample
+from kingbus_node.api.failover import PromotionResult
+from kingbus_node.api.replicas import ReaderAtRisk
 
 _PUBLISHED_NAMES: Final = {
     bodies.BootstrapRequest.__name__: "Birth",
     bodies.RepairRequest.__name__: "MendOrder",
     bodies.PurgeRequest.__name__: "PurgeOrder",
     bodies.RejoinRequest.__name__: "Readmission",
-    views.ArchiveStatus.__name__: "Archived",
+    ArchiveStatus.__name__: "Archived",
     CopyProgress.__name__: "Copying",
-    views.BinlogPosition.__name__: "Found",
+    BinlogPosition.__name__: "Found",
     BootstrapResult.__name__: "Founded",
-    views.RepairResult.__name__: "Mended",
-    views.HistorySample.__name__: "Moment",
-    views.PurgeResult.__name__: "Purged",
-    views.Health.__name__: "Verdict",
+    RepairResult.__name__: "Mended",
+    HistorySample.__name__: "Moment",
+    PurgeResult.__name__: "Purged",
+    Health.__name__: "Verdict",
     ReaderAtRisk.__name__: "Losing",
     PromotionResult.__name__: "Promoted",
 }

@@ -9,15 +9,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
-from kingbus_node.admin.views import Health, HealthState, Member, Status
+from kingbus_node.api.cluster import Health, HealthState, Member, Status
+from kingbus_node.api.failover import ServerHealth
+from kingbus_node.api.findings import Finding, findings_of, merge, summarize
+from kingbus_node.api.source import WaitsFor
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.failover.monitor import MAX_LAG
-from kingbus_node.failover.outlook import BEHIND, ServerHealth, rewind_first, summarize_rejoin
+from kingbus_node.failover.outlook import BEHIND, rewind_first, summarize_rejoin
 from kingbus_node.failover.protection import Reason
 from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
 from kingbus_node.raft.errors import NO_SPACE
-from kingbus_node.source.commit_progress import WaitsFor
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import encode

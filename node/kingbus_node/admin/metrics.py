@@ -21,13 +21,14 @@ from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_late
 from prometheus_client.registry import Collector
 
 from kingbus_node.admin.health import assess
-from kingbus_node.admin.views import Counters, HealthState, Node, Replica, Status
+from kingbus_node.admin.views import Counters, Node
+from kingbus_node.api.cluster import HealthState, Status
+from kingbus_node.api.failover import RejoinState
+from kingbus_node.api.replicas import Replica
+from kingbus_node.api.source import StateName, WaitsFor
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.facts.binlog_retention import Expiry
-from kingbus_node.ingest.status import StateName
 from kingbus_node.serve.latency import BUCKETS, LatencyHistogram
-from kingbus_node.source.commit_progress import WaitsFor
-from kingbus_node.store.metadata import RejoinState
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 

@@ -17,9 +17,10 @@ from typing import Final
 import aiohttp
 from aiohttp import web
 
-from kingbus_node.admin.findings import Finding
 from kingbus_node.admin.health import combine
-from kingbus_node.admin.views import Binlog, Health, Member
+from kingbus_node.api.binlogs import Binlog
+from kingbus_node.api.cluster import Health, Member
+from kingbus_node.api.findings import Finding
 from kingbus_node.util import older_nodes
 
 logger = logging.getLogger(__name__)

@@ -20,7 +20,9 @@ from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
 from kingbus_node.admin.openapi import BINLOG
 from kingbus_node.admin.peers import HOP, Peers, merge_status
 from kingbus_node.admin.problems import problem
-from kingbus_node.admin.views import ArchiveStatus, Binlog, HistorySample, Node, Status
+from kingbus_node.admin.views import Node
+from kingbus_node.api.binlogs import ArchiveStatus, Binlog
+from kingbus_node.api.cluster import HistorySample, Status
 from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.util.adapters import adapter
 

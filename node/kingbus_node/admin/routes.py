@@ -5,27 +5,15 @@ from __future__ import annotations
 from aiohttp import web
 
 from kingbus_node.admin import bodies
-from kingbus_node.admin.bootstrap_result import BootstrapResult
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.openapi import BINLOG, LINES, Route, document, flat_object
 from kingbus_node.admin.query_handlers import QueryHandlers
 from kingbus_node.admin.verify import VerifyHandler
-from kingbus_node.admin.views import (
-    ArchiveStatus,
-    Binlog,
-    BinlogPosition,
-    HistorySample,
-    Member,
-    PurgeResult,
-    RepairResult,
-    Replica,
-    Serving,
-    Status,
-)
-from kingbus_node.config.watcher import ConfigStatus
-from kingbus_node.failover.rejoin import RejoinCheck
-from kingbus_node.failover.state import DrainResult, Primary, PromotionResult
-from kingbus_node.ingest.status import SourceDetails
+from kingbus_node.api.binlogs import ArchiveStatus, Binlog, BinlogPosition, PurgeResult, RepairResult
+from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, HistorySample, Member, Status
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.replicas import Replica, Serving
+from kingbus_node.api.source import SourceDetails
 
 _LOCAL = {"local": "true: return only this node's view, without querying the other nodes"}
 _ALL = {"all": "true: include disconnected replicas, with their last known state"} | _LOCAL

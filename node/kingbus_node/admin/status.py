@@ -8,7 +8,10 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.admin.replica_lag import ReplicaPositions
-from kingbus_node.admin.views import Binlog, Gtid, Member, Replica, Role
+from kingbus_node.api.binlogs import Binlog
+from kingbus_node.api.cluster import Gtid, Member, Role
+from kingbus_node.api.replicas import Replica
+from kingbus_node.api.source import Source
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
@@ -16,7 +19,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import Config
-from kingbus_node.ingest.status import Source, source_view
+from kingbus_node.ingest.status import source_view
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.catalogue import FileInfo

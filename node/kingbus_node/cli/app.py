@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from kingbus_node import __version__
+from kingbus_node.api.connection import AdminError
 from kingbus_node.cli.client import node_options
 from kingbus_node.cli.examples import add_examples
 from kingbus_node.cli.extras import needs_node_extra
@@ -64,10 +65,10 @@ class _LazyGroup(click.Group):
             return super().invoke(ctx)
         except click.UsageError:
             raise  # it quotes only the user's own input
-        except click.ClickException as error:
+        except (click.ClickException, AdminError) as error:
             from kingbus_node.cli.output import printable
 
-            raise click.ClickException(printable(error.message, lines=True)) from error
+            raise click.ClickException(printable(str(error), lines=True)) from error
 
 
 def _keep_whole_summaries(command: click.Command) -> None:

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import click
 
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import archive_config_option, archive_option
 from kingbus_node.cli.output import Format, Report, field, output_option, printable, seconds, show, size, text

@@ -15,7 +15,7 @@ import click
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.cli import output
-from kingbus_node.cli.provision import Progress, log_in
+from kingbus_node.cli.job import Progress, log_in
 from kingbus_node.config.loader import configured_servers, load_archive_config
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login

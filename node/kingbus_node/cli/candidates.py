@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import click
 
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import FillOptions, fill_options
 from kingbus_node.cli.options import ServerAddress, defaults_file_option, directory_option
@@ -90,7 +91,7 @@ def add_candidate(
     """
     with needs_node_extra():
         from kingbus_node.cli.candidates_add import Addition, AdditionOptions
-        from kingbus_node.cli.provision import provisioning
+        from kingbus_node.cli.job import provisioning
         from kingbus_node.cli.replicas_add import find_account
     options = AdditionOptions(server, defaults_file, fill, mode, rejoin, replicas, ignored_replicas)
     with provisioning(server, dry_run=dry_run) as observer, _open(directory, client, observer) as rollout:
@@ -117,7 +118,7 @@ def retire_candidate(
     """
     with needs_node_extra():
         from kingbus_node.cli.candidates_retire import retire
-        from kingbus_node.cli.provision import provisioning
+        from kingbus_node.cli.job import provisioning
     with provisioning(server, dry_run=dry_run) as observer, _open(directory, client, observer) as rollout:
         is_done = retire(client, server, defaults_file, rollout.files, rollout.apply, observer)
     if not is_done:

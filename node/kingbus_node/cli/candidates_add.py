@@ -15,12 +15,12 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli import rewind
-from kingbus_node.cli.client import AdminClient
 from kingbus_node.cli.fill_options import FillOptions
+from kingbus_node.cli.job import log_in
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.prepare import print_lines, work_left
-from kingbus_node.cli.provision import log_in
 from kingbus_node.cli.replicas_add import read_cluster, read_origin, with_archive
 from kingbus_node.cli.running_cluster import ApiLookup
 from kingbus_node.dbserver.dba.databases import is_empty

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import quote
 
-from kingbus_node.cli.client import AdminClient
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.prepare import print_lines
 from kingbus_node.cli.running_cluster import ApiLookup

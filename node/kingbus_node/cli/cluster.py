@@ -8,7 +8,8 @@ from urllib.parse import quote
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.options import archive_option
 from kingbus_node.cli.output import Format, Report, field, items, number, output_option, print_result, show, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port

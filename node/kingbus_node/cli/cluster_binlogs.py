@@ -8,10 +8,11 @@ from urllib.parse import urlencode
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient, binlog_path
+from kingbus_node.api.connection import AdminError, NoResponseError
 from kingbus_node.binlog.constants import BINLOG_MAGIC
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.stream import CHUNK, EventBlock
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
 from kingbus_node.cli.output import field, items
 from kingbus_node.jobs.copies.cluster_binlogs import ClusterBinlogs
 
@@ -30,7 +31,7 @@ class ApiBinlogs(ClusterBinlogs):
             found = self._client.get(f"/v1/binlogs/find?{urlencode({'gtid': gtid})}", COMMAND_TIMEOUT)
         except NoResponseError:
             raise
-        except click.ClickException:
+        except (click.ClickException, AdminError):
             return None
         return FilePosition(str(field(found, "file")), int(str(field(found, "position"))))
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import click
 
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import Format, field, output_option, print_result, printable, text
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from kingbus_node.admin.findings import Finding, findings_of, merge, shorten, summarize
+from kingbus_node.api.findings import Finding, findings_of, merge, shorten, summarize
 from kingbus_node.cli.output import field, printable, text
 
 _FIRST_LINE: Final = 110

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from kingbus_node.cli.client import AdminClient
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.output import field, items
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, TypeVar
@@ -9,8 +11,12 @@ from typing import Final, TypeVar
 import click
 
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.units import UnitError, format_duration, parse_duration
 
 _Command = TypeVar("_Command", bound=Callable[..., object])
+
+_DIRECTORY: Final = "cluster"
+_DIRECTORY_VARIABLE: Final = "KINGBUS_CLUSTER_DIR"
 
 FILE: Final = click.Path(dir_okay=False, path_type=Path)
 DIR: Final = click.Path(file_okay=False, path_type=Path)
@@ -18,8 +24,8 @@ DIR: Final = click.Path(file_okay=False, path_type=Path)
 directory_option = click.option(
     "--to",
     "directory",
-    envvar="KINGBUS_CLUSTER_DIR",
-    default="cluster",
+    envvar=_DIRECTORY_VARIABLE,
+    default=_DIRECTORY,
     show_default=True,
     metavar="DIR",
     type=DIR,
@@ -50,6 +56,31 @@ class ServerAddress(click.ParamType):  # type: ignore[type-arg]  # not generic i
             self.fail(str(error), param, ctx)
 
 
+class Duration(click.ParamType):  # type: ignore[type-arg]
+    """Seconds from a number, or from text such as 20s, as in a configuration file."""
+
+    name = "DURATION"
+
+    def __init__(self, minimum: float = 0, maximum: float = math.inf) -> None:
+        self._minimum, self._maximum = minimum, maximum
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        try:
+            seconds = parse_duration(str(value))
+        except UnitError as error:
+            self.fail(str(error), param, ctx)
+        if seconds < self._minimum:
+            self.fail(f"expected at least {format_duration(self._minimum)}", param, ctx)
+        if seconds > self._maximum:
+            self.fail(f"expected at most {format_duration(self._maximum)}", param, ctx)
+        return seconds
+
+
+def default_directory() -> Path:
+    """Return the cluster's directory, for a command that is not given one."""
+    return Path(os.environ.get(_DIRECTORY_VARIABLE) or _DIRECTORY)
+
+
 def config_option(
     description: str = "The node's YAML configuration file (see docs/reference/configuration.md).",
 ) -> Callable[[_Command], _Command]:
@@ -58,3 +89,19 @@ def config_option(
 
 
 archive_config_option = config_option("A node's configuration file, for its archive settings.")
+
+
+def _require_cluster(ctx: click.Context, param: click.Parameter, path: Path | None) -> Path | None:
+    if path is None and not ctx.resilient_parsing and not default_directory().is_dir():
+        raise click.MissingParameter("Or run `. cluster/env`, which names the cluster's directory", ctx, param)
+    return path
+
+
+node_file_option = click.option(
+    "--config",
+    metavar="FILE",
+    type=FILE,
+    callback=_require_cluster,
+    help="A node's configuration file, for its archive settings. By default, those in the cluster's directory.",
+)
+"""Passes the file, or None, to the command as ``config``, which `job.running_job` takes."""

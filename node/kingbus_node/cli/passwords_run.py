@@ -14,11 +14,12 @@ from urllib.parse import quote
 
 import click
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError, RefusedError
 from kingbus_node.cli.apply.rollout import Rollout, UnreachedHostsError
-from kingbus_node.cli.client import AdminClient, RefusedError
 from kingbus_node.cli.given_password import read_given_password
+from kingbus_node.cli.job import AGAIN, provisioning
 from kingbus_node.cli.output import field, items, printable
-from kingbus_node.cli.provision import AGAIN, provisioning
 from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -108,7 +109,7 @@ def _warn_of_checks_with_token(rollout: Rollout, observer: Observer) -> None:
     for name, client in rollout.clients().items():
         try:
             client.send("GET", "/route")  # it came with the release whose checks ignore the token
-        except click.ClickException as error:
+        except (click.ClickException, AdminError) as error:
             if isinstance(error, RefusedError) and error.status == HTTPStatus.NOT_FOUND:
                 observer.note(
                     f"Warning: {name} is of a release that needs the admin token for HAProxy's checks. If you use "

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import DIR, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import printable
@@ -140,7 +141,7 @@ def prepare_source(
     replicas and members of a group, so name the primary.
     """
     with needs_node_extra():
-        from kingbus_node.cli.provision import provisioning
+        from kingbus_node.cli.job import provisioning
         from kingbus_node.cli.running_cluster import ApiLookup
         from kingbus_node.dbserver.dba.login import Login
         from kingbus_node.jobs.changes.prepare.preparation import prepare

@@ -11,8 +11,9 @@ from urllib.parse import quote
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.binlog.table_names import split_pattern
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import FillOptions, fill_options
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option

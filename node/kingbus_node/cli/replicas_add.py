@@ -13,16 +13,17 @@ from typing import Final
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient, binlog_path
+from kingbus_node.api.connection import AdminError, NoResponseError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import BINLOG_MAGIC, HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
 from kingbus_node.cli.cluster_binlogs import ApiBinlogs
 from kingbus_node.cli.fill_options import FillOptions
+from kingbus_node.cli.job import log_in, provisioning
 from kingbus_node.cli.output import Format, field, items, print_result, printable
-from kingbus_node.cli.provision import log_in, provisioning
 from kingbus_node.config.loader import ConfigError, load_archive_config
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -165,7 +166,7 @@ def _read_created(client: AdminClient, position: FilePosition) -> int | None:
             header = read(len(BINLOG_MAGIC) + HEADER_LENGTH).removeprefix(BINLOG_MAGIC)
     except NoResponseError:
         raise
-    except click.ClickException:
+    except (click.ClickException, AdminError):
         return None
     return EventHeader.parse(header).timestamp if len(header) == HEADER_LENGTH else None
 

@@ -8,10 +8,11 @@ from typing import Final
 
 import click
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError, NoResponseError
 from kingbus_node.binlog.filtering.tables import TableFilter
-from kingbus_node.cli.client import AdminClient, NoResponseError
+from kingbus_node.cli.job import provisioning
 from kingbus_node.cli.output import Format, field, items, print_result, printable
-from kingbus_node.cli.provision import provisioning
 from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -38,11 +39,11 @@ def verify(
             endpoint = Endpoint(Login.read(own), server)
             check = ReplicaCheck(endpoint, Login.read(others or own), request, observer)
             verdict = check.run(lambda: _read_cluster(client))
-    except click.ClickException as error:
-        click.echo(f"Error: {printable(error.message, lines=True)}", err=True)
+    except (click.ClickException, AdminError) as error:
+        click.echo(f"Error: {printable(str(error), lines=True)}", err=True)
         if form != "table":
             failed = {"server": str(server), "against": None, **_as_json(Verdict(), Outcome.INCOMPLETE)}
-            print_result({**failed, "error": error.message}, form, "")
+            print_result({**failed, "error": str(error)}, form, "")
         return Outcome.INCOMPLETE
     result = {"server": str(server), "against": str(check.expected), **_as_json(verdict, verdict.outcome)}
     lines = _as_lines(verdict, server, check.expected)
@@ -54,7 +55,7 @@ def _read_cluster(client: AdminClient) -> Cluster:
     try:
         view, serving = read_cluster(client), client.get("/v1/serving")
     except NoResponseError as error:
-        raise OperationError(error.message, Reason.LOGIN) from error
+        raise OperationError(str(error), Reason.LOGIN) from error
     return Cluster(view, {str(field(one, "user")): _table_filter(one) for one in items(field(serving, "filters"))})
 
 

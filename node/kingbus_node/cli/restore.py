@@ -127,7 +127,7 @@ def restore(
     with needs_node_extra():
         from kingbus_node.archive.select_archive import open_archive
         from kingbus_node.cli import restore_into
-        from kingbus_node.cli.provision import Progress, log_in
+        from kingbus_node.cli.job import Progress, log_in
         from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
         from kingbus_node.dbserver.dba.errors import OperationError
         from kingbus_node.dbserver.dba.login import Login

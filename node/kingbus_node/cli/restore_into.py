@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from kingbus_node.cli import output
-from kingbus_node.cli.provision import Progress
+from kingbus_node.cli.job import Progress
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession

@@ -12,12 +12,14 @@ from urllib.parse import quote
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.connection import AdminError
+from kingbus_node.api.failover import RejoinCheck
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cli import output
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.cli.fill_options import FillOptions
+from kingbus_node.cli.job import log_in, provisioning
 from kingbus_node.cli.output import Format, field
-from kingbus_node.cli.provision import log_in, provisioning
 from kingbus_node.cli.replicas_add import read_cluster, read_origin
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
@@ -26,7 +28,6 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark, read_marks
-from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.jobs.changes.passwords.rebuilt import adopt_source_passwords
 from kingbus_node.jobs.copies.attach import ReplicationAccount
 from kingbus_node.jobs.copies.cluster import ClusterView
@@ -75,14 +76,14 @@ class _LeaderClient:
     def locate(self, gtid: str) -> tuple[int, int] | None:
         try:
             found = self._client.get(f"/v1/binlogs/find?gtid={quote(gtid)}")
-        except click.ClickException:
+        except (click.ClickException, AdminError):
             return None
         return int(str(field(found, "file")).rpartition(".")[2]), int(str(field(found, "position")))
 
     def forget(self, replica: str) -> bool:
         try:
             self._client.send("DELETE", f"/v1/replicas/{replica}?forget=true")
-        except click.ClickException:
+        except (click.ClickException, AdminError):
             return False
         return True
 

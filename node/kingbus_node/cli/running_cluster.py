@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 import click
 
-from kingbus_node.cli.client import DEFAULT_URL, AdminClient
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import DEFAULT_URL, AdminError
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError
@@ -29,8 +30,8 @@ class ApiLookup:
         try:
             view, serving = read_cluster(client), client.get("/v1/serving")
             status = client.get("/v1/status?all=true")
-        except click.ClickException as error:
-            raise OperationError(error.message) from error
+        except (click.ClickException, AdminError) as error:
+            raise OperationError(str(error)) from error
         silent = [str(name) for name in items(field(status, "silent"))]
         return RunningCluster(view, _readers(status), silent, knows_rejoin=field(serving, "knows_rejoin") is True)
 

@@ -9,7 +9,8 @@ from typing import Any, ParamSpec, TypeVar
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, text
 from kingbus_node.cli.prepare import prepare_source

@@ -9,7 +9,8 @@ from urllib.parse import quote
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, print_result, show, text, utc
 from kingbus_node.cli.status import saved_where
 from kingbus_node.util.files import whole_file

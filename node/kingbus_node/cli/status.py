@@ -13,8 +13,10 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 from rich.text import Text
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError, NoResponseError
 from kingbus_node.cli.archive import backup_line, format_recoverable
-from kingbus_node.cli.client import AdminClient, NoResponseError, with_client
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.cluster import MEMBER_COLUMNS, member_row
 from kingbus_node.cli.health import Health, break_first_line
 from kingbus_node.cli.output import (
@@ -70,8 +72,8 @@ def status(client: AdminClient, form: Format, watch: bool, check: bool, interval
                 _watch(client, form, interval)
         else:
             show(client.get(_path(form)), form, report)
-    except click.ClickException as error:
-        raise click.ClickException(break_first_line(error.message)) from error
+    except (click.ClickException, AdminError) as error:
+        raise click.ClickException(break_first_line(str(error))) from error
 
 
 def _path(form: Format) -> str:
@@ -85,10 +87,10 @@ def _check(client: AdminClient, form: Format) -> NoReturn:
     """
     try:
         response = client.get("/v1/status")
-    except click.ClickException as error:
+    except (click.ClickException, AdminError) as error:
         state, code = ("down", 2) if isinstance(error, NoResponseError) else ("unknown", 3)
         print_result(
-            {"state": state, "text": error.message}, form, f"{state.capitalize()}: {break_first_line(error.message)}"
+            {"state": state, "text": str(error)}, form, f"{state.capitalize()}: {break_first_line(str(error))}"
         )
         sys.exit(code)
     health = Health(field(response, "verdict"), skipped=client.skipped)
@@ -118,8 +120,8 @@ def _view(client: AdminClient) -> RenderableType:
     """Return one screen of --watch: the status, or the error, so that watching continues while a node restarts."""
     try:
         return report(client.get(_path("table"))).renderable
-    except click.ClickException as error:
-        return Text(break_first_line(error.message), style="bold red")
+    except (click.ClickException, AdminError) as error:
+        return Text(break_first_line(str(error)), style="bold red")
 
 
 def report(response: object) -> Report:

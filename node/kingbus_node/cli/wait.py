@@ -7,7 +7,9 @@ from typing import Final
 
 import click
 
-from kingbus_node.cli.client import AdminClient, NoResponseError, with_client
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import NoResponseError
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.output import field, items, number, text
 from kingbus_node.util.units import parse_duration
 
@@ -32,7 +34,7 @@ def wait(client: AdminClient, condition: str, timeout: float) -> None:
         try:
             status = client.get("/v1/status")
         except NoResponseError as error:
-            obstacle = error.message
+            obstacle = str(error)
         else:
             if not (obstacle := leader_obstacle(status)):
                 # A fixed target, because under load the followers always trail the newest commit.

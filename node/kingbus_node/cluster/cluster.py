@@ -17,6 +17,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 
+from kingbus_node.api.cluster import CopyProgress
 from kingbus_node.cluster.bootstrap import (
     STANDALONE,
     Bootstrapper,
@@ -29,7 +30,7 @@ from kingbus_node.cluster.driver import Feed
 from kingbus_node.cluster.inbox import Inbox
 from kingbus_node.cluster.journal import Journal
 from kingbus_node.cluster.leader_term import CommitListener, LeaderTerm, LeaderTermTracker, TermListener
-from kingbus_node.cluster.log_transfer import STREAM, CopyProgress, SegmentServer
+from kingbus_node.cluster.log_transfer import STREAM, SegmentServer
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import MemberKind, MemberStatus, MemberTable
 from kingbus_node.cluster.membership import Membership

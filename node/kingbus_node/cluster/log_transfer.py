@@ -28,9 +28,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from typing import BinaryIO, Final
 
+from kingbus_node.api.cluster import CopyProgress
 from kingbus_node.cluster.journal import Journal
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import ProtocolError, RaftError
@@ -61,15 +61,6 @@ _RETRY_SECONDS: Final = 10.0
 _ATTEMPTS: Final = 5
 
 OpenStream = Callable[[str, str, float], AbstractContextManager[socket.socket]]
-
-
-@dataclass(frozen=True, slots=True)
-class CopyProgress:
-    """The progress of a log copy from the node named `peer`. `total_bytes` is 0 until it has listed its segments."""
-
-    peer: str
-    done_bytes: int
-    total_bytes: int
 
 
 class Throttle:

@@ -12,11 +12,12 @@ import hashlib
 import logging
 import threading
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.api.cluster import ConfigStatus
 from kingbus_node.config.live import LiveConfig, changed_keys, with_live_keys
 from kingbus_node.config.loader import ConfigError, configuration_files, load
 from kingbus_node.config.schema import Config
@@ -25,19 +26,6 @@ from kingbus_node.util.reloading import Stamp, stamp
 logger = logging.getLogger(__name__)
 
 _INTERVAL: Final = 1.0
-
-
-@dataclass(frozen=True, slots=True)
-class ConfigStatus:
-    """How much of a node's configuration file is in effect."""
-
-    servers: Sequence[str]
-    failover: str
-    needs_restart: Sequence[str] = ()
-    error: str = ""
-    file_sha256: str = ""
-    age_seconds: float = 0.0
-    path: str = ""
 
 
 class ConfigWatcher:

@@ -25,6 +25,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, Protection, RejoinCheck
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
@@ -50,17 +51,9 @@ from kingbus_node.failover.outlook import (
     warnings,
 )
 from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message
-from kingbus_node.failover.protection import (
-    Protection,
-)
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.rejoin import RejoinCheck, check_rejoin, refuse_source, rejoin_server
-from kingbus_node.failover.state import (
-    DrainResult,
-    Primary,
-    PromotionResult,
-    is_primary,
-)
+from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
+from kingbus_node.failover.state import is_primary
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection

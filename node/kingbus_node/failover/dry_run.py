@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from kingbus_node.api.failover import Step
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.executor import RecordingExecutor
 from kingbus_node.dbserver.managed.base import ManagedServer
@@ -14,7 +15,6 @@ from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.queries import Queries, Row
-from kingbus_node.failover.state import Step
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import borrowed

@@ -7,47 +7,19 @@ metadata names its target as the source, whichever leader finishes it. Nodes of 
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from textwrap import shorten
 from typing import Final
 
+from kingbus_node.api.failover import AutomaticRejoin, LastFailover, LastPromotion, RejoinState
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.faults import Fault, Kind, probation_changes
 from kingbus_node.failover.observation import Observation
 from kingbus_node.source.settings import first_endpoint
-from kingbus_node.store.metadata import (
-    AutomaticRejoin,
-    Changes,
-    KnownSource,
-    Metadata,
-    Promotion,
-    RejoinState,
-    StoredFailover,
-)
+from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, StoredFailover
 from kingbus_node.util.addresses import Address
 
 _MAX_REASON: Final = 300  # characters; a list of GTIDs can be long
-
-
-@dataclass(frozen=True, slots=True)
-class LastFailover:
-    """The replacement of a source that had failed."""
-
-    time: int
-    former: str
-    to: str
-    reason: str
-    automatic: bool
-    protected: bool
-
-
-@dataclass(frozen=True, slots=True)
-class LastPromotion:
-    """A promotion that has finished."""
-
-    time: int
-    former: str
-    to: str
 
 
 def announce_failover(

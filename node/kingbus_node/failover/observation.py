@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from kingbus_node.api.failover import Candidate
 from kingbus_node.cluster.filtered_replicas import find_filtered
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.comparison.compare import compare
@@ -17,13 +18,7 @@ from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import Outage
-from kingbus_node.failover.protection import (
-    Candidate,
-    candidate_problems,
-    is_repointing,
-    is_this_cluster,
-    why_no_failover,
-)
+from kingbus_node.failover.protection import candidate_problems, is_repointing, is_this_cluster, why_no_failover
 from kingbus_node.failover.restarts import recent_restarts
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
 from kingbus_node.source.metadata import source_identity

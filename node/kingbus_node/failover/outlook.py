@@ -7,22 +7,22 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
+from kingbus_node.api.failover import (
+    AutomaticRejoin,
+    Candidate,
+    NextFailover,
+    Protection,
+    RejoinState,
+    ServerHealth,
+)
+from kingbus_node.api.source import WaitsFor
 from kingbus_node.failover.faults import Kind, Obstacle, failover_obstacle, source_fault
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.protection import (
-    Candidate,
-    Protection,
-    Reason,
-    unprotected_reasons,
-    why_no_failover,
-    why_not_replica,
-)
+from kingbus_node.failover.protection import Reason, unprotected_reasons, why_no_failover, why_not_replica
 from kingbus_node.failover.rejoin_decisions import current_rejoin
-from kingbus_node.source.commit_progress import WaitsFor
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
-from kingbus_node.store.metadata import AutomaticRejoin, RejoinState
 from kingbus_node.util.addresses import Address
 
 BEHIND: Final = "a failover to it loses nothing, but writes wait until it has caught up"
@@ -35,33 +35,6 @@ _CONDITIONS: Final = {
     Kind.CRASHING: "once a candidate has caught up",
 }
 _REJOIN_SUMMARIES: Final = {RejoinState.RUNNING: "is rejoining", RejoinState.REFUSED: "cannot be rewound"}
-
-ServerState = Literal["up", "detached", "down", "refused", "unknown"]
-
-
-@dataclass(frozen=True, slots=True)
-class ServerHealth:
-    """The state of a managed server."""
-
-    server: str
-    role: Literal["source", "former source", "candidate"]
-    state: ServerState
-    error: str = ""
-    errant_gtids: str = ""
-    obstacle: str = ""
-    behind: bool = False
-    rejoin: AutomaticRejoin | None = None
-    restarts: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class NextFailover:
-    """The next step for a source that has failed."""
-
-    state: Literal["waiting", "running", "blocked"]
-    text: str
-    seconds: float | None = None
-    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from kingbus_node.api.failover import Step
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, StillStopping
 from kingbus_node.dbserver.facts.access import AccessMode
@@ -21,7 +22,7 @@ from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_marked, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
-from kingbus_node.failover.state import Step, event_metadata
+from kingbus_node.failover.state import event_metadata
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology, with_drained, with_known_source, with_protected
 from kingbus_node.ingest.manager import IngestManager

@@ -7,10 +7,10 @@ without a timeout, and no other replica that acknowledges. And some candidate mu
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, Literal
+from typing import Final
 
+from kingbus_node.api.failover import Candidate
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.dbserver.comparison.compare import compare
@@ -23,8 +23,6 @@ from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
-
-State = Literal["off", "protected", "unprotected"]
 
 WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON"
 """Writes to a candidate would be errant transactions, which block its promotion."""
@@ -42,32 +40,6 @@ class Reason(StrEnum):
     WAS_PROTECTED = "the log has all commits that clients saw before the source failed, so a failover loses none"
     DISK_STUCK = "commits are waiting for the source's disk"
     COMMITS_WAIT = "commits are waiting on the source for an acknowledgement"
-
-
-@dataclass(frozen=True, slots=True)
-class Protection:
-    """Whether the source could fail now without losing a commit that a client saw succeed, and be replaced quickly.
-
-    ``state``: ``off`` if ``source.failover`` is not configured, so that Kingbus does not poll the servers.
-    ``reasons``: why the source is not protected.
-    """
-
-    state: State
-    reasons: Sequence[str] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Candidate:
-    """A server that is configured as a possible next source.
-
-    ``reasons``: why it cannot be promoted now. ``able`` is true if there are none.
-    ``door``: its access mode: closed (fenced), readable (read-only) or open (writable); null if it is unreachable.
-    """
-
-    server: str
-    able: bool
-    reasons: Sequence[str]
-    door: str | None = None
 
 
 def why_no_failover(state: LogState) -> str | None:

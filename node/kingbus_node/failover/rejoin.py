@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable
 from typing import Final
 
+from kingbus_node.api.failover import RejoinCheck
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.client.connection import read_user
@@ -33,16 +33,6 @@ _MIN_WATCH: Final = 0.3
 _MAX_WATCH: Final = 5.0
 """Seconds for which a replica that is still catching up is watched for errors."""
 _POLL_INTERVAL: Final = 0.1
-
-
-@dataclass(frozen=True, slots=True)
-class RejoinCheck:
-    """The response to ``POST /v1/source/rejoin/check``. `admin.descriptions` has the fields."""
-
-    was_source: bool
-    accounts: Sequence[str]
-    statements: Sequence[str]
-    obstacle: str
 
 
 def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id: str) -> RejoinCheck:

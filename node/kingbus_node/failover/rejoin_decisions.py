@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final
 
+from kingbus_node.api.failover import AutomaticRejoin, RejoinState
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.markers import Mark
@@ -17,7 +18,6 @@ from kingbus_node.failover.history import rejoined_state
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import why_no_failover, why_not_replica
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.store.metadata import AutomaticRejoin, RejoinState
 from kingbus_node.util.addresses import Address
 
 _MAX_RETRY_DELAY: Final = 300

@@ -2,75 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Literal
-
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.source import settings
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
-
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    """A step of a promotion.
-
-    ``seconds``: its duration. In a dry run, an estimate, or null if there is none.
-    ``statements``: the SQL that is sent to ``server``.
-    """
-
-    text: str
-    seconds: float | None = None
-    server: str | None = None
-    statements: Sequence[str] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class PromotionResult:
-    """The response to ``POST /v1/source/promote``.
-
-    ``closed_seconds``: how long writes were stopped; null in a dry run, or if the old source had already failed.
-    ``already_done``: true if this request changed nothing and reports an earlier promotion.
-    """
-
-    to: str
-    former: str
-    steps: Sequence[Step]
-    closed_seconds: float | None = None
-    warnings: Sequence[str] = ()
-    already_done: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class DrainResult:
-    """The response to ``POST /v1/source/drain``. `admin.descriptions` has the fields."""
-
-    server: str
-    state: Literal["drained", "undone"]
-    source: str
-    closed_seconds: float | None = None
-    warnings: Sequence[str] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Primary:
-    """The response to ``GET /v1/source/primary``.
-
-    ``open``: whether clients can write to the source; null if it is unreachable.
-    ``promotion``: the promotion in progress and its current step.
-    ``warnings``: what cannot be verified about the servers.
-    """
-
-    server: str
-    open: bool | None
-    protected: Protection
-    candidates: Sequence[Candidate]
-    promotion: str | None = None
-    warnings: Sequence[str] = ()
-    managed: bool | None = None
 
 
 def event_metadata(source: PolledServer) -> Changes:

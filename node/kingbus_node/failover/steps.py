@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum
 
-from kingbus_node.failover.state import Step
+from kingbus_node.api.failover import Step
 
 
 class Stage(Enum):

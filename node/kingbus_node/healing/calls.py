@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from kingbus_node.api.failover import RejoinCheck
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.rejoin_decisions import RejoinDecision
 from kingbus_node.store.entry import Json
 from kingbus_node.util.addresses import Address

@@ -24,6 +24,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from kingbus_node.api.failover import SavedErrant
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.cluster.options import REJOIN_KEY
@@ -32,7 +33,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.metadata import Changes, Metadata, SavedErrant
+from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.files import whole_file
 

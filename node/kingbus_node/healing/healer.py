@@ -10,6 +10,7 @@ import logging
 import time
 from typing import Final
 
+from kingbus_node.api.failover import AutomaticRejoin, RejoinState
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.config.loader import ConfigError
@@ -23,7 +24,7 @@ from kingbus_node.healing.abandoned_sessions import AbandonedSessions
 from kingbus_node.healing.errant_files import without_expired
 from kingbus_node.healing.rewind_process import NodeServices, RewindProcess
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.store.metadata import AutomaticRejoin, Changes, Metadata, RejoinState
+from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 

@@ -9,13 +9,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.api.failover import RejoinCheck, SavedErrant
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.base import admin_settings
-from kingbus_node.failover.rejoin import RejoinCheck, check_rejoin, refuse_source, rejoin_server
+from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure, is_taken_over
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.abandoned_sessions import rewind_tag
@@ -24,7 +25,6 @@ from kingbus_node.healing.errant_files import ErrantFiles, with_saved
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.store.entry import Json
-from kingbus_node.store.metadata import SavedErrant
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.children import ChildProcess
 from kingbus_node.util.control import ControlSocket

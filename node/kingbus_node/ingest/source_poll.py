@@ -14,6 +14,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
+from kingbus_node.api.source import WaitsFor
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
@@ -29,7 +30,7 @@ from kingbus_node.ingest.address_watch import AddressDecision, AddressWatch, Sig
 from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
-from kingbus_node.source.commit_progress import CommitProgress, WaitsFor
+from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.other_replicas import log_not_acknowledging, may_stop_acknowledging
 from kingbus_node.source.reader import HEARTBEAT, SourceReader
 from kingbus_node.source.refusals import login_advice

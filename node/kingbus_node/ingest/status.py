@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Literal
 
+from kingbus_node.api.source import (
+    Source,
+    SourceRetention,
+    SourceSettings,
+    StateName,
+    WaitsFor,
+)
 from kingbus_node.dbserver.facts.binlog_retention import BinlogRetention, Expiry
-from kingbus_node.source.commit_progress import CommitProgress, WaitsFor
-from kingbus_node.source.missing import MissingTransactions
+from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.metadata import StoredSettings
@@ -18,78 +21,6 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.typed_json import encode
 from kingbus_node.util.units import format_duration, format_size
-
-StateName = Literal["connected", "connecting", "stopped", "refused"]
-
-
-@dataclass(frozen=True, slots=True)
-class SourceRetention:
-    """How long the source keeps its binlogs, and so how long the cluster may be away."""
-
-    expiry: str
-    seconds: int | None
-    max_bytes: int | None
-    too_short: bool
-    kept: str
-    text: str
-    remedy: str
-
-
-@dataclass(frozen=True, slots=True)
-class Source:
-    """The server that the cluster replicates from, and the state of replication."""
-
-    endpoint: str | None
-    state: StateName
-    error: str | None
-    semi_sync: bool
-    lag_seconds: float | None
-    file: str | None
-    position: int | None
-    version: str | None = None
-    missing: str | None = None
-    waits: bool = True
-    clock_ahead: float | None = None
-    commit_wait_seconds: float | None = None
-    warnings: Sequence[str] = ()
-    cause: str | None = None
-    doubt: str | None = None
-    other_acknowledgers: int = 0
-    acknowledgers_missing: int = 0
-    retention: SourceRetention | None = None
-    missing_transactions: MissingTransactions | None = None
-    commits_wait_for: WaitsFor | None = None
-    commit_stall_seconds: float | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class SourceSettings:
-    """The source settings that are stored in the cluster's log. See ``source`` in docs/reference/configuration.md."""
-
-    endpoints: Sequence[str]
-    flavor: str
-    user: str
-    server_id: int
-    semi_sync: bool
-    compression: Sequence[str]
-    tls: Mapping[str, str]
-    start: str
-    retry: Mapping[str, float]
-    stopped: bool = False
-    accept_missing: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class SourceDetails:
-    """The response of ``GET /v1/source``."""
-
-    settings: SourceSettings
-    status: Source
-    missing: str | None = None
-    identity: str | None = None
-    tls: str | None = None
-    compression: str | None = None
-    warnings: Sequence[str] = ()
 
 
 def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> Source:

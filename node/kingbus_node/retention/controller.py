@@ -22,6 +22,7 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
+from kingbus_node.api.replicas import ReaderAtRisk
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import StorageSettings
@@ -84,7 +85,7 @@ class RetentionController:
         self._readers = readers
         self._disks = disks
         self._archive = archive
-        self.at_risk: list[disconnected_replicas.ReaderAtRisk] = []
+        self.at_risk: list[ReaderAtRisk] = []
         """On the leader: the disconnected readers whose binlogs will be purged soon."""
         self._progress_at = time.monotonic()  # when the archive's progress was last known
         self._interval = interval

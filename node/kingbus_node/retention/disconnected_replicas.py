@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus_node.api.replicas import ReaderAtRisk
 from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
@@ -24,15 +25,6 @@ class DisconnectedReader:
     user: str
     index: int  # the last entry that was sent to it
     seconds: float  # time since it disconnected
-
-
-@dataclass(frozen=True, slots=True)
-class ReaderAtRisk:
-    """A disconnected reader whose binlogs will be purged in about ``seconds`` seconds."""
-
-    id: str
-    user: str
-    seconds: float
 
 
 def resumable_readers(

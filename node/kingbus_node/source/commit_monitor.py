@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from kingbus_node.api.source import WaitsFor
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
 from kingbus_node.dbserver.errors import QueryError, Refused
@@ -25,7 +26,7 @@ from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.dbserver.same_server import check_identity
-from kingbus_node.source.commit_progress import CommitProgress, ProgressTracker, Sample, WaitsFor
+from kingbus_node.source.commit_progress import CommitProgress, ProgressTracker, Sample
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)

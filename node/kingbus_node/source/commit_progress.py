@@ -9,21 +9,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from enum import StrEnum, auto
 from typing import Final
 
+from kingbus_node.api.source import WaitsFor
 from kingbus_node.dbserver.facts.commits import CommitCounters, WaitingSessions
 
 SLOWEST_DISK: Final = 10 << 20  # bytes per second
 _STUCK_AFTER: Final = 3.0  # seconds
-
-
-class WaitsFor(StrEnum):
-    """The cause of waiting commits. The API reports these values."""
-
-    ACKNOWLEDGEMENT = auto()
-    DISK = auto()
-    LOCK = auto()
 
 
 STALLED_AFTER: Final = {WaitsFor.ACKNOWLEDGEMENT: 3.0, WaitsFor.DISK: 5.0, WaitsFor.LOCK: 5.0}

@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 import shlex
 import zlib
-from collections.abc import Sequence
 from dataclasses import dataclass
 
+from kingbus_node.api.source import MissingTransactions, WayToContinue
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.binlog.gtid import GtidSet
@@ -29,26 +29,6 @@ from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 
 logger = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class WayToContinue:
-    """One way to make the cluster replicate again from a source that lacks transactions."""
-
-    text: str
-    command: str
-
-
-@dataclass(frozen=True, slots=True)
-class MissingTransactions:
-    """Transactions that the log holds and the source lacks."""
-
-    endpoint: str
-    gtids: str
-    count: int
-    reused: str
-    save: str
-    ways: Sequence[WayToContinue]
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
+from kingbus_node.api.source import MissingTransactions
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, ServerError, Stopped, StreamError
 from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
@@ -24,7 +25,7 @@ from kingbus_node.source.dump import DumpContext, IngestDump
 from kingbus_node.source.errors import Diverged, OtherServer, PositionGone, UnexpectedFile
 from kingbus_node.source.extra_dump import ExtraDumps
 from kingbus_node.source.live import Lender
-from kingbus_node.source.missing import MissingFinder, MissingTransactions
+from kingbus_node.source.missing import MissingFinder
 from kingbus_node.source.proposal_queue import Proposer
 from kingbus_node.source.refusals import login_advice
 from kingbus_node.source.settings import Switch

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
+from kingbus_node.api.source import MissingTransactions
 from kingbus_node.dbserver.client.compression import UNCOMPRESSED
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.facts.binlog_retention import BinlogRetention
@@ -16,7 +17,6 @@ from kingbus_node.source.batch import Batcher
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.entry_builder import IngestCounters
-from kingbus_node.source.missing import MissingTransactions
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)

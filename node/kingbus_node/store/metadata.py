@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum, auto
 from functools import cache
 from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, get_args, get_type_hints, overload
 
+from kingbus_node.api.failover import AutomaticRejoin, SavedErrant
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON
@@ -165,50 +165,6 @@ class StoredFailover:
     reason: str
     automatic: bool
     protected: bool
-
-
-class RejoinState(StrEnum):
-    """How far a former source has come back."""
-
-    WAITING = auto()
-    RUNNING = auto()
-    FAILED = auto()  # for a reason that may pass
-    REFUSED = auto()
-    REJOINED = auto()
-    REWOUND = auto()
-    LEFT = auto()  # to an administrator
-
-    @property
-    def is_closed(self) -> bool:
-        return self in (RejoinState.REJOINED, RejoinState.REWOUND, RejoinState.LEFT)
-
-
-@dataclass(frozen=True, slots=True)
-class AutomaticRejoin:
-    """The return of a server that the promotion with that number has replaced: see `healing`. Also part of the API."""
-
-    state: RejoinState
-    promotion: int
-    time: int
-    reason: str = ""
-    advice: str = ""
-    failures: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class SavedErrant:
-    """A file of errant transactions: see `healing.errant_files`. Also part of the API."""
-
-    id: str
-    server: str
-    promotion: int
-    time: int
-    transactions: int
-    gtids: str
-    bytes: int
-    archive: str | None
-    nodes: Sequence[str]
-    dismissed: bool = False
 
 
 class KnownSource(NamedTuple):

@@ -12,8 +12,9 @@ import pytest
 from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline
 from unit.store.samples import Source
 
+from kingbus_node.api.cluster import CopyProgress
 from kingbus_node.cluster import log_transfer
-from kingbus_node.cluster.log_transfer import CopyProgress, SegmentServer
+from kingbus_node.cluster.log_transfer import SegmentServer
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import StoreError

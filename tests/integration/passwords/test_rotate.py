@@ -17,8 +17,9 @@ from support.servers.installed import install, trial
 from support.servers.reader import Reader
 from support.servers.shell import Shell
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import RefusedError
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cli.client import AdminClient, RefusedError
 from kingbus_node.demo.servers import replication
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
@@ -35,9 +36,9 @@ FILES = (*ACCOUNTS.values(), *USERS.values(), "token")
 CDC = "- {user: cdc, password_file: cdc.password, query_as: {user: reader, password_file: reader.password}}\n"
 KILLED_AT = """
 import os, sys
-from kingbus_node.cli import app, provision
+from kingbus_node.cli import app, job
 step = sys.argv.pop(1)
-provision.Progress.step = lambda _, text: text.startswith(step) and os.kill(os.getpid(), 9)
+job.Progress.step = lambda _, text: text.startswith(step) and os.kill(os.getpid(), 9)
 app.main()
 """
 

@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli import replicas_add
-from kingbus_node.cli.client import AdminClient
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.demo.waiting import wait_until
 

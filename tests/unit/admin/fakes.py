@@ -7,26 +7,14 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kingbus_node.admin.bodies import BootstrapRequest
-from kingbus_node.admin.bootstrap_result import BootstrapResult
-from kingbus_node.admin.views import (
-    Binlog,
-    BinlogPosition,
-    Counters,
-    Gtid,
-    Health,
-    Member,
-    RepairResult,
-    Replica,
-    Serving,
-    Status,
-    Storage,
-)
+from kingbus_node.admin.views import Counters
+from kingbus_node.api.binlogs import Binlog, BinlogPosition, RepairResult, Storage
+from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Gtid, Health, Member, Status
+from kingbus_node.api.failover import Candidate, DrainResult, Primary, PromotionResult, Protection, Step
+from kingbus_node.api.replicas import Replica, Serving
+from kingbus_node.api.source import Source, SourceDetails, SourceSettings
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.members import MemberKind
-from kingbus_node.config.watcher import ConfigStatus
-from kingbus_node.failover.protection import Candidate, Protection
-from kingbus_node.failover.state import DrainResult, Primary, PromotionResult, Step
-from kingbus_node.ingest.status import Source, SourceDetails, SourceSettings
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Json
 from kingbus_node.util.errors import CommandRejected, Rejection

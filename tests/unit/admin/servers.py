@@ -15,9 +15,9 @@ from unit.admin.fakes import REPLICA, STATUS, FakeCommands, FakeNode
 
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminServer
-from kingbus_node.admin.views import Member, Role
+from kingbus_node.api.cluster import Member, Role
+from kingbus_node.api.source import Source
 from kingbus_node.config.schema import AdminSettings, AdminTls
-from kingbus_node.ingest.status import Source
 from kingbus_node.util.addresses import Address
 
 

@@ -10,15 +10,13 @@ from unit.admin.fakes import STATUS
 
 from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
 from kingbus_node.admin.peers import merge_status
-from kingbus_node.admin.views import Member, Status
-from kingbus_node.cluster.log_transfer import CopyProgress
-from kingbus_node.config.watcher import ConfigStatus
+from kingbus_node.api.cluster import ConfigStatus, CopyProgress, Member, Status
+from kingbus_node.api.failover import Protection, ServerHealth
+from kingbus_node.api.source import Source, SourceRetention, WaitsFor
 from kingbus_node.dbserver.errors import Cause
-from kingbus_node.failover.outlook import BEHIND, ServerHealth
-from kingbus_node.failover.protection import Protection, Reason
-from kingbus_node.ingest.status import Source, SourceRetention
+from kingbus_node.failover.outlook import BEHIND
+from kingbus_node.failover.protection import Reason
 from kingbus_node.raft.errors import NO_SPACE
-from kingbus_node.source.commit_progress import WaitsFor
 
 THREE = [
     Member("node-1", "n1:7401", "leader", 42, True),

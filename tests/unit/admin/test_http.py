@@ -24,10 +24,10 @@ from kingbus_node.admin import command_handlers, connection_limit
 from kingbus_node.admin.connection_limit import MAX_CONNECTIONS
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminError, AdminServer
+from kingbus_node.api.source import Source
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.config.schema import AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.ingest.status import Source
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 

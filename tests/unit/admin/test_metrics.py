@@ -9,8 +9,8 @@ from unit.admin.fakes import REPLICA, STATUS, FakeNode
 
 from kingbus_node.admin.metrics import Metrics, snapshot
 from kingbus_node.admin.views import Counters
-from kingbus_node.cluster.log_transfer import CopyProgress
-from kingbus_node.ingest.status import Source
+from kingbus_node.api.cluster import CopyProgress
+from kingbus_node.api.source import Source
 from kingbus_node.serve.latency import LatencyHistogram
 
 PROMISED = [

@@ -15,7 +15,9 @@ from unit.admin.servers import NAMES, Response, ask, serving, trio
 
 from kingbus_node.admin import peers
 from kingbus_node.admin.peers import stranded_replicas
-from kingbus_node.admin.views import Binlog, Health, Member, Replica
+from kingbus_node.api.binlogs import Binlog
+from kingbus_node.api.cluster import Health, Member
+from kingbus_node.api.replicas import Replica
 from kingbus_node.config.schema import AdminTls
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.admin.status import bytes_after, file_ends, leader_fields, merge_leader_fields, status_without_leader
-from kingbus_node.admin.views import Binlog
+from kingbus_node.api.binlogs import Binlog
 from kingbus_node.ingest.status import source_view
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.metadata import Metadata

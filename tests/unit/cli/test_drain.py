@@ -13,8 +13,9 @@ from click.testing import CliRunner
 from support.commands import run
 from support.paths import ROOT
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import NoResponseError
 from kingbus_node.cli.app import main
-from kingbus_node.cli.client import AdminClient, NoResponseError
 from kingbus_node.dbserver.dba import drain
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.cluster_files.layout import UNIT

@@ -16,10 +16,11 @@ from unit.admin.fakes import DISCONNECTED, REPLICA, STATUS, FakeCommands, FakeNo
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
-from kingbus_node.admin.views import BinlogPosition, Member, Replica
+from kingbus_node.api.binlogs import BinlogPosition
+from kingbus_node.api.cluster import CopyProgress, Member
+from kingbus_node.api.replicas import Replica
 from kingbus_node.cli import main
 from kingbus_node.cli.binlogs import commands as binlogs_commands
-from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.util.errors import CommandRejected
 
 GOLDEN = Path(__file__).parent / "outputs"

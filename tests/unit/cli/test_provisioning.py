@@ -7,7 +7,7 @@ import signal
 import click
 import pytest
 
-from kingbus_node.cli.provision import provisioning
+from kingbus_node.cli.job import provisioning
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util import logging_setup
 

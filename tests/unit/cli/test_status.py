@@ -9,9 +9,10 @@ from unit.admin.fakes import STATUS, FakeNode
 from unit.admin.servers import serving, trio
 from unit.cli.runner import run
 
-from kingbus_node.admin.views import ArchiveStatus
+from kingbus_node.api.binlogs import ArchiveStatus
+from kingbus_node.api.failover import Protection
 from kingbus_node.cli.status import report
-from kingbus_node.failover.protection import Protection, Reason
+from kingbus_node.failover.protection import Reason
 
 NO_KEY = (
     "db:3306 asks for the password: copy its public_key.pem (in its data directory; or see SHOW STATUS) and name the "

@@ -18,13 +18,14 @@ from unit.failover.observations import (
     source_status,
 )
 
+from kingbus_node.api.source import WaitsFor
 from kingbus_node.failover.decisions import decide_source, protected_servers
 from kingbus_node.failover.faults import automatic_target, is_gone, probation_changes, source_fault
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import Found, Outage
 from kingbus_node.failover.outlook import next_failover, protection
 from kingbus_node.failover.restarts import start_changes
-from kingbus_node.source.commit_progress import CommitProgress, WaitsFor
+from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.store.metadata import Metadata, Probation, Writable
 from kingbus_node.util.errors import CommandRejected
 

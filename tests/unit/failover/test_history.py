@@ -5,13 +5,8 @@ from __future__ import annotations
 import pytest
 from unit.failover.observations import observation
 
-from kingbus_node.failover.history import (
-    LastPromotion,
-    announce_failover,
-    last_failover,
-    later_promotion,
-    settle_failover,
-)
+from kingbus_node.api.failover import LastPromotion
+from kingbus_node.failover.history import announce_failover, last_failover, later_promotion, settle_failover
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address

@@ -22,6 +22,7 @@ from unit.failover.observations import (
 )
 
 from kingbus_node.admin.health import assess
+from kingbus_node.api.failover import Protection
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.facts.gtids import ServerGtids
@@ -29,7 +30,7 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health
-from kingbus_node.failover.protection import Protection, candidate_problems
+from kingbus_node.failover.protection import candidate_problems
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address

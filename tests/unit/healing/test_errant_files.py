@@ -8,13 +8,14 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from kingbus_node.api.failover import SavedErrant
 from kingbus_node.archive.backups import PART_BYTES, BackupStore
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.errant import fetch_errant, store_errant
 from kingbus_node.archive.format import Keys
 from kingbus_node.config.schema import ArchiveSettings, Config
 from kingbus_node.healing.errant_files import MAX_AGE, MAX_BYTES, MAX_LISTED, ErrantFiles, with_saved, without_expired
-from kingbus_node.store.metadata import Metadata, SavedErrant
+from kingbus_node.store.metadata import Metadata
 
 SAVED = SavedErrant("0", "db1:3306", 1, 0, 1, "0-1-7", 100, None, ("n1", "n2"))
 

@@ -24,6 +24,7 @@ from unit.failover.observations import (
 )
 
 from kingbus_node.admin.health import assess
+from kingbus_node.api.failover import AutomaticRejoin, Protection, RejoinState
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
@@ -36,19 +37,16 @@ from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.history import close_rejoin, open_rejoins
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, rewind_first, server_health
-from kingbus_node.failover.protection import Protection
 from kingbus_node.failover.rejoin_decisions import RejoinAction, after_failure, decide_rejoin
 from kingbus_node.healing import rewind_process
 from kingbus_node.healing.rewind_process import RewindProcess
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
 from kingbus_node.jobs.recovery.rewind.automatic import is_passing
 from kingbus_node.store.metadata import (
-    AutomaticRejoin,
     FinishedPromotion,
     KnownSource,
     Metadata,
     Promotion,
-    RejoinState,
     StoredFailover,
     StoredSource,
 )

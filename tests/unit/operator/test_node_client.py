@@ -18,7 +18,7 @@ from unit.admin.fakes import STATUS, FakeCommands, FakeNode
 
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminServer
-from kingbus_node.admin.views import Member
+from kingbus_node.api.cluster import Member
 from kingbus_node.config.schema import AdminSettings, AdminTls
 from kingbus_node.util.addresses import Address
 from kingbus_operator.api.types import FromArchive

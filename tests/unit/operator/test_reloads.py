@@ -9,8 +9,8 @@ from unit.operator.builders import inputs
 from unit.operator.model import Model, desired, spec
 from unit.operator.statuses import condition, status_of
 
+from kingbus_node.api.cluster import ConfigStatus
 from kingbus_node.config.live import needs_restart
-from kingbus_node.config.watcher import ConfigStatus
 from kingbus_operator.build.configmap import node_config
 from kingbus_operator.build.statefulset import pod_template
 from kingbus_operator.kube.nodes import node_view

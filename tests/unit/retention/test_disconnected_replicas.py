@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kingbus_node.retention.disconnected_replicas import (
-    DisconnectedReader,
-    ReaderAtRisk,
-    readers_at_risk,
-    resumable_readers,
-)
+from kingbus_node.api.replicas import ReaderAtRisk
+from kingbus_node.retention.disconnected_replicas import DisconnectedReader, readers_at_risk, resumable_readers
 from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 

@@ -11,11 +11,12 @@ from unit.cli.runner import kingbus
 from unit.restore.histories import MINUTE, Source, archived
 
 from kingbus_node.admin.binlog_search import _with_gaps
-from kingbus_node.admin.views import Binlog
+from kingbus_node.api.binlogs import Binlog
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import NoResponseError
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.binlog.constants import BINLOG_MAGIC, Flavor
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.cli.client import AdminClient, NoResponseError
 
 SIX_OBJECTS = ["one", "store"] * 6
 

@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from kingbus_node.api.source import WaitsFor
 from kingbus_node.dbserver.facts.commits import CommitCounters, WaitingSessions
-from kingbus_node.source.commit_progress import ProgressTracker, Sample, WaitsFor
+from kingbus_node.source.commit_progress import ProgressTracker, Sample
 
 IDLE = CommitCounters(7, 0, 1, False, False, 3, 0, 5)
 NOBODY, IN_BINLOG = WaitingSessions(), WaitingSessions(in_binlog=True)

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import click
 
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import directory_option
 from kingbus_node.cli.prepare import WORK_LEFT
@@ -40,7 +41,7 @@ def apply_config(
     """
     with needs_node_extra():
         from kingbus_node.cli.apply.rollout import Rollout, RolloutOptions
-        from kingbus_node.cli.provision import provisioning
+        from kingbus_node.cli.job import provisioning
     options = RolloutOptions(hosts, start=start, overwrite=overwrite, keep_layout=keep_layout, edited=True)
     with (
         provisioning(directory, dry_run=dry_run) as observer,

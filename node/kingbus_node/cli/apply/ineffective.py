@@ -8,10 +8,10 @@ from typing import Final
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT
 from kingbus_node.cli.apply.delivery import Delivery
 from kingbus_node.cli.apply.difference import HostRecord
 from kingbus_node.cli.apply.nodes import DirectoryNode
-from kingbus_node.cli.client import COMMAND_TIMEOUT
 from kingbus_node.cli.output import field, items
 from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.dbserver.dba.observer import Observer

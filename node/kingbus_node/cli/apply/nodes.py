@@ -11,9 +11,10 @@ from urllib.parse import urlsplit
 import click
 
 from kingbus_node.admin.status import admin_url
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError
 from kingbus_node.cli.apply.delivery import Delivery
 from kingbus_node.cli.apply.machine import in_parallel
-from kingbus_node.cli.client import AdminClient
 from kingbus_node.cli.output import field, items
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.changes.prepare.configuration import pins_keys
@@ -69,7 +70,7 @@ class DirectoryNode:
         for url in list(self.urls):
             try:
                 status = self.client(url).get("/v1/status?local=true")
-            except click.ClickException as error:
+            except (click.ClickException, AdminError) as error:
                 failures.append(error)
             else:
                 self.urls = list(dict.fromkeys((url, *self.urls)))

@@ -9,9 +9,10 @@ from typing import Final
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT
+from kingbus_node.api.connection import AdminError
 from kingbus_node.cli.apply.machine import UNDO
 from kingbus_node.cli.apply.nodes import DirectoryNode, first_status
-from kingbus_node.cli.client import COMMAND_TIMEOUT
 from kingbus_node.cli.output import field, items, number
 from kingbus_node.cli.wait import leader_obstacle, node_obstacles
 from kingbus_node.dbserver.dba.errors import OperationError
@@ -87,8 +88,8 @@ class RollingRestart:
             self._observer.step(f"Transfer leadership away from {node.label}")
             try:
                 node.client().send("POST", "/v1/leader/transfer", {"to": None}, COMMAND_TIMEOUT)
-            except click.ClickException as error:
-                self._observer.note(f"{error.message}. The node tries again when it stops.")
+            except (click.ClickException, AdminError) as error:
+                self._observer.note(f"{error}. The node tries again when it stops.")
         self._observer.step(f"Restart {node.label} {reason}")
         node.delivery.machine.restart()
         node.delivery.note_started()
@@ -128,8 +129,8 @@ class RollingRestart:
     def _return_obstacle(self, node: DirectoryNode, *, is_member: bool) -> str:
         try:
             node.status = node.ask_status()
-        except click.ClickException as error:
-            return error.message
+        except (click.ClickException, AdminError) as error:
+            return str(error)
         return (leader_obstacle(self._status) or self._lagging().get(node.name, "")) if is_member else ""
 
     def _is_connected(self) -> bool:

@@ -16,6 +16,8 @@ from typing import Final, Self
 
 import click
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError, RefusedError
 from kingbus_node.cli.apply import ineffective
 from kingbus_node.cli.apply.delivery import Delivery
 from kingbus_node.cli.apply.machine import REPLACED, Machine, MachineError, in_parallel
@@ -27,7 +29,6 @@ from kingbus_node.cli.apply.nodes import (
     nodes_without_hosts,
 )
 from kingbus_node.cli.apply.restarts import RollingRestart
-from kingbus_node.cli.client import AdminClient, RefusedError
 from kingbus_node.cli.config_files import check_files
 from kingbus_node.cli.setup import haproxy, scripts
 from kingbus_node.cli.setup.hosts import is_this_machine
@@ -244,11 +245,11 @@ class Rollout:
         running = [node for node in self.nodes if self._is_running(node) and node.host not in self.unreached]
         try:
             ineffective.store_edits(self.files, dict(self._deliveries()), running, self._observer)
-        except click.ClickException as error:
+        except (click.ClickException, AdminError) as error:
             if self._options.edited:
                 raise
             # The earlier edit must not stop a routine command halfway.
-            self._observer.note(f"That failed: {error.message}. Run `kingbus config apply` afterwards.")
+            self._observer.note(f"That failed: {error}. Run `kingbus config apply` afterwards.")
         if self._options.edited:
             ineffective.report(self.files, running, self._observer)
 
@@ -377,11 +378,11 @@ class Rollout:
         while True:
             try:
                 node.reload()
-            except click.ClickException as error:
+            except (click.ClickException, AdminError) as error:
                 if isinstance(error, RefusedError) and error.status != HTTPStatus.UNAUTHORIZED:
                     raise
                 if time.monotonic() >= deadline:
-                    return error.message
+                    return str(error)
                 time.sleep(_RELOAD_INTERVAL)
             else:
                 return ""

@@ -8,11 +8,12 @@ from typing import Final
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient, binlog_path
+from kingbus_node.api.connection import AdminError, NoResponseError
 from kingbus_node.binlog.commit_time import SECOND
 from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.stream import CHUNK
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
 from kingbus_node.cli.output import field, items, text
 from kingbus_node.jobs.recovery.search.model import Gap, IncompleteError, Run
 
@@ -74,7 +75,7 @@ class ClusterBinlogs:
             return self._client.get(f"/v1/binlogs/find?time={second}", COMMAND_TIMEOUT)
         except NoResponseError:
             raise
-        except click.ClickException:
+        except (click.ClickException, AdminError):
             return None  # any other reason, such as a wrong token, stops the next request too
 
     def _download(self, name: str, position: int) -> Iterator[bytes]:
@@ -84,8 +85,8 @@ class ClusterBinlogs:
                     raise click.ClickException(f"{self._client.url} sent something else than a binlog file")
                 while chunk := read(CHUNK):
                     yield chunk
-        except click.ClickException as error:
-            self._error = error.message
+        except (click.ClickException, AdminError) as error:
+            self._error = str(error)
             raise IncompleteError from error
 
 

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient, binlog_path
+from kingbus_node.api.connection import AdminError
 from kingbus_node.cli.binlogs.find import find
 from kingbus_node.cli.binlogs.search import search
 from kingbus_node.cli.binlogs.undo import undo
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, binlog_path, with_client
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import (
     Format,
@@ -170,8 +172,8 @@ def purge(
 def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
     try:
         return client.send("POST", "/v1/binlogs/purge", {**body, "keep_archived": True}, COMMAND_TIMEOUT)
-    except click.ClickException as error:
-        if not older_nodes.refuses_field(error.message, "keep_archived"):
+    except (click.ClickException, AdminError) as error:
+        if not older_nodes.refuses_field(str(error), "keep_archived"):
             raise
         raise click.ClickException(
             f"{client.url} runs an older version without --keep-archived, so nothing was deleted: upgrade that node"

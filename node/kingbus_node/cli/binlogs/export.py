@@ -9,7 +9,7 @@ from typing import BinaryIO, Final
 
 import click
 
-from kingbus_node.cli.client import AdminClient, binlog_path
+from kingbus_node.api.client import AdminClient, binlog_path
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.spinner import byte_progress
 from kingbus_node.util.files import whole_file

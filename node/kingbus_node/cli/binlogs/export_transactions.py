@@ -13,13 +13,13 @@ from typing import BinaryIO, Final
 
 import click
 
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import format_checksum
 from kingbus_node.binlog.stream import EventBlock, LargeEvent
 from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.cli.cluster_binlogs import ApiBinlogs
 from kingbus_node.cli.output import field, items
 from kingbus_node.jobs.recovery.inversion.transactions import BETWEEN_TRANSACTIONS, single_events

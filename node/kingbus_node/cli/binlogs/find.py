@@ -9,7 +9,8 @@ from urllib.parse import quote, urlsplit
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.output import Format, Report, exact_utc, field, output_option, printable, show, text
 from kingbus_node.cli.times import parse_range
 

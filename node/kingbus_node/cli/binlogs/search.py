@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Final
 import click
 from click.core import ParameterSource
 
+from kingbus_node.api.client import AdminClient
 from kingbus_node.binlog.table_names import ChangeKind, TablePattern
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE, archive_option
 from kingbus_node.cli.output import printable, size, utc

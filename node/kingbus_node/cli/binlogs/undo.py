@@ -7,8 +7,9 @@ from pathlib import Path
 
 import click
 
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.binlogs.search import table_pattern
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, output_option

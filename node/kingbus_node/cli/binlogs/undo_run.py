@@ -11,15 +11,15 @@ from typing import Final
 
 import click
 
+from kingbus_node.api.client import AdminClient
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
 from kingbus_node.cli import output
 from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
-from kingbus_node.cli.client import AdminClient
+from kingbus_node.cli.job import provisioning
 from kingbus_node.cli.output import Format
-from kingbus_node.cli.provision import provisioning
 from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login

@@ -7,7 +7,9 @@ from typing import Final
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, with_client
+from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.connection import AdminError, NoResponseError
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain import hooks
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import ServerAddress, defaults_file_option
@@ -77,7 +79,7 @@ def drain_server(
     except NoResponseError as error:
         if undo:  # only the leader knows whether the server may take clients
             raise
-        fallback = _Fallback(client, server, primary, error.message, wait=wait, is_off=False)
+        fallback = _Fallback(client, server, primary, str(error), wait=wait, is_off=False)
     show(fallback.run(defaults_file, undo=undo), form, _report)
 
 
@@ -125,8 +127,8 @@ class _Fallback:
         if target := next((field(one, "server") for one in candidates if field(one, "able")), None):
             try:
                 self._promoted = self._client.send("POST", "/v1/source/promote", {"to": target}, COMMAND_TIMEOUT)
-            except click.ClickException as error:
-                self._warnings.append(f"the switchover failed: {error.message}")
+            except (click.ClickException, AdminError) as error:
+                self._warnings.append(f"the switchover failed: {error}")
 
     def _result(self, state: str) -> dict[str, object]:
         return {

@@ -15,11 +15,12 @@ from urllib.parse import quote
 
 import click
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import RefusedError
 from kingbus_node.cli.apply.rollout import Rollout
-from kingbus_node.cli.client import AdminClient, RefusedError
 from kingbus_node.cli.given_password import read_given_password
+from kingbus_node.cli.job import provisioning
 from kingbus_node.cli.output import field, items, printable
-from kingbus_node.cli.provision import provisioning
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, show, text
@@ -142,7 +143,7 @@ def remove_user(
 def list_users(directory: Path, form: Format) -> None:
     """List the users in the cluster's directory, with their filters and their accounts on the source."""
     with needs_node_extra():
-        from kingbus_node.cli.provision import provisioning
+        from kingbus_node.cli.job import provisioning
         from kingbus_node.jobs.changes.users.entries import ClusterUsers
         from kingbus_node.jobs.cluster_files.files import ClusterFiles
     with provisioning(directory, dry_run=False):

@@ -19,6 +19,7 @@ from typing import Final, NoReturn
 
 from pymysql.constants import ER
 
+from kingbus_node.api.failover import RejoinCheck, RejoinState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.stream import EventBlock
 from kingbus_node.dbserver.dba.errors import OperationError
@@ -29,7 +30,6 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark
-from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure
 from kingbus_node.healing.calls import RewindRequests, RewindTask
 from kingbus_node.jobs.copies.cluster import ClusterView
@@ -40,7 +40,6 @@ from kingbus_node.jobs.recovery.rewind.progress import RejoinProgress, RejoinRec
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
 from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
-from kingbus_node.store.metadata import RejoinState
 from kingbus_node.store.state import LogState
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
+from kingbus_node.api.failover import RejoinCheck
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON
 from kingbus_node.dbserver.comparison.rewinding import LogHistory, is_same
@@ -26,7 +27,6 @@ from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.protection import is_this_cluster, source_identities
-from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.source.metadata import source_identity

@@ -1,16 +1,21 @@
-"""Progress, dry runs and errors for the commands that use the DBA's account. Needs the ``node`` extra."""
+"""Runs a job for a command: builds its context, prints its progress, and reports its errors. Needs ``node``."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
+from pathlib import Path
 from typing import Final
 
 import click
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import DEFAULT_URL, AdminError
 from kingbus_node.cli import output
+from kingbus_node.cli.options import default_directory
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -18,12 +23,18 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
+from kingbus_node.jobs.cluster_files.location import ClusterDirectory, ClusterLocation
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
+from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals, interruptible
 
 AGAIN: Final = "Run the same command again to continue"
+LOCATION: Final[ContextVar[Callable[[Path, Path | None], ClusterLocation]]] = ContextVar(
+    "location", default=ClusterDirectory
+)
+"""Returns the cluster that --to and --config name. ``kubectl kingbus`` sets it to return a BinlogCluster."""
 _LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go to a terminal
 
 
@@ -121,9 +132,44 @@ def provisioning(server: object, *, dry_run: bool, again: str = AGAIN) -> Iterat
             finally:
                 observer.clear()
     except ServerError as error:
+        where = "" if server is None else f"{server}: "
         advice = f". {again}" if isinstance(error, Disconnected) else ""
-        raise click.ClickException(output.printable(f"{server}: {error}{advice}")) from error
-    except (OperationError, ConfigError, StoreError, OSError) as error:
+        raise click.ClickException(output.printable(f"{where}{error}{advice}")) from error
+    except (OperationError, AdminError, ConfigError, StoreError, OSError) as error:
         raise click.ClickException(output.printable(str(error), lines=True)) from error
     if dry_run:
         click.echo("-- This was a dry run: nothing was changed.")
+
+
+@contextlib.contextmanager
+def running_job(
+    server: object = None,
+    *,
+    client: AdminClient | None = None,
+    directory: Path | None = None,
+    config: Path | None = None,
+    archive: str | None = None,
+    defaults_file: Path | None = None,
+    dry_run: bool = False,
+    yes: bool = False,
+    again: str = AGAIN,
+) -> Iterator[JobContext]:
+    """Yield the context of a job, from the options of the same names. Errors of a server are about `server`."""
+    with provisioning(server, dry_run=dry_run, again=again) as observer:
+        yield JobContext(
+            cluster=LOCATION.get()(directory or default_directory(), config),
+            client=client or AdminClient([DEFAULT_URL]),
+            observer=observer,
+            archive_name=archive,
+            defaults_file=defaults_file,
+            confirm=(lambda _: True) if yes or dry_run else _ask,
+        )
+
+
+def _ask(question: str) -> bool:
+    try:
+        with interruptible():
+            return click.confirm(question, err=True)
+    except (click.Abort, KeyboardInterrupt):
+        click.echo(err=True)  # no answer has ended the question's line
+        return False

@@ -1,4 +1,4 @@
-"""The problems behind a health state, merged and summarized. Import no library: the CLI uses this."""
+"""The problems behind a health state, merged and summarized."""
 
 from __future__ import annotations
 

@@ -1,0 +1,6 @@
+"""The admin API's response types, and its client. `admin` is the server, and `admin.descriptions` explains the fields.
+
+The field names are a public interface: add fields, but rename none. A new field needs a default, which the client uses
+for nodes of older releases. Sizes and positions are in bytes, durations in seconds, and times in Unix seconds. ``None``
+means "unknown" or "not applicable", never zero. This package imports no library, because every command loads it.
+"""

@@ -1,0 +1,205 @@
+"""The admin API's routes as typed methods. Where a route or a field has two names, it sends the one that all releases
+know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
+from typing import Final, TypeVar, cast
+from urllib.parse import quote, urlencode
+
+from kingbus_node.api.binlogs import ArchiveStatus, Binlog, BinlogPosition, PurgeResult, RepairResult
+from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Member, Status
+from kingbus_node.api.connection import AdminConnection, AdminError
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.replicas import Serving
+from kingbus_node.api.source import SourceDetails
+from kingbus_node.util.typed_json import decode
+
+COMMAND_TIMEOUT: Final = 200.0
+"""Seconds. A command may have to wait for a new member or a new source."""
+_PROBE_TIMEOUT: Final = 3.0
+
+_T = TypeVar("_T")
+Download = AbstractContextManager[Callable[[int], bytes]]
+"""Yields a function that reads up to n bytes, or b"" at the end."""
+
+
+class AdminClient(AdminConnection):
+    """A client of a cluster's admin API. Methods raise AdminError. Arguments are as in `admin.bodies`."""
+
+    def _typed(self, kind: type[_T], response: object) -> _T:
+        try:
+            return cast("_T", decode(kind, response))
+        except TypeError as error:
+            raise AdminError(f"{self.url} sent an unexpected response ({error}): is this a Kingbus node?") from error
+
+    def _list(self, kind: type[_T], response: object) -> Sequence[_T]:
+        return [self._typed(kind, item) for item in self._typed(list, response)]
+
+    def _command(self, method: str, path: str, body: Mapping[str, object] | None = None) -> object:
+        return self.send(method, path, body, COMMAND_TIMEOUT)
+
+    # The cluster
+
+    def status(self, *, local: bool = False, disconnected: bool = False) -> Status:
+        """`local`: ask no other node. `disconnected`: list disconnected replicas too."""
+        query = urlencode({name: "true" for name, is_set in (("local", local), ("all", disconnected)) if is_set})
+        return self._typed(Status, self.get(f"/v1/status?{query}".removesuffix("?")))
+
+    def bootstrap(
+        self,
+        voters: int = 1,
+        *,
+        force_new_cluster: bool = False,
+        from_archive: bool = False,
+        archive: str | None = None,
+    ) -> BootstrapResult:
+        """With `from_archive`, repeat the call while the result is ``fetching``."""
+        body: dict[str, object] = {"from_this_log": True} if force_new_cluster else {"voters": voters}
+        if from_archive:
+            body |= {"from_archive": True, "archive": archive}
+        path = "/v1/init?progress=true" if from_archive else "/v1/init"
+        return self._typed(BootstrapResult, self._command("POST", path, body))
+
+    def refuse_if_cluster_exists(self) -> None:
+        """Refuse to bootstrap on the first node if one of the other given nodes belongs to a working cluster."""
+        if len(self._urls) > 1 and self._leader_of(self.url) is not None:
+            return  # it has a working cluster itself, and gives the right response
+        for url in self._urls[1:]:
+            if leader := self._leader_of(url):
+                raise AdminError(
+                    f"{url} belongs to a working cluster, led by {leader}: add {self.url} to it with `kingbus members "
+                    "add`. To bootstrap a separate cluster, give only that node in --admin"
+                )
+
+    def _leader_of(self, url: str) -> str | None:
+        """Return the leader of a node's cluster, or None if the node is unreachable, out of date or has no leader."""
+        node = self.at(url, timeout=_PROBE_TIMEOUT)
+        with suppress(AdminError):
+            leader = node.status(local=True).leader
+            return None if node.stale else leader
+        return None
+
+    def reload_config(self) -> ConfigStatus:
+        return self._typed(ConfigStatus, self.send("POST", "/v1/config/reload"))
+
+    def members(self) -> Sequence[Member]:
+        return self._list(Member, self.get("/v1/members"))
+
+    def add_member(self, address: str, name: str, role: str, priority: int) -> Sequence[Member]:
+        body = {"address": address, "name": name, "role": role, "priority": priority}
+        return self._list(Member, self._command("POST", "/v1/members", body))
+
+    def remove_member(self, name: str) -> None:
+        self._command("DELETE", f"/v1/members/{_segment(name)}")
+
+    def transfer_leadership(self, to: str | None = None) -> str:
+        """Return the new leader's name."""
+        return str(self._typed(dict, self._command("POST", "/v1/leader/transfer", {"to": to})).get("leader"))
+
+    # The source, and the managed servers
+
+    def source(self) -> SourceDetails:
+        return self._typed(SourceDetails, self.get("/v1/source"))
+
+    def set_source(self, changes: Mapping[str, object]) -> SourceDetails:
+        return self._typed(SourceDetails, self._command("PUT", "/v1/source", changes))
+
+    def switch_source(self, changes: Mapping[str, object]) -> SourceDetails:
+        return self._typed(SourceDetails, self._command("POST", "/v1/source/switch", changes))
+
+    def stop_source(self) -> None:
+        self._command("POST", "/v1/source/stop")
+
+    def start_source(self) -> None:
+        self._command("POST", "/v1/source/start")
+
+    def primary(self) -> Primary:
+        return self._typed(Primary, self.get("/v1/source/primary"))
+
+    def promote(self, to: str | None, *, accept_loss: bool = False, dry_run: bool = False) -> PromotionResult:
+        body = {"to": to, "accept_loss": accept_loss, "dry_run": dry_run}
+        return self._typed(PromotionResult, self._command("POST", "/v1/source/promote", body))
+
+    def drain(self, server: str, seconds: float, *, undo: bool = False) -> DrainResult:
+        """`seconds` is the timeout."""
+        return self._typed(
+            DrainResult, self.send("POST", "/v1/source/drain", {"server": server, "undo": undo}, seconds)
+        )
+
+    def rejoin(self, server: str, *, provisioning: bool = False) -> None:
+        if provisioning:
+            self._command("POST", "/v1/source/rejoin", {"server": server, "provisioning": True})
+        else:
+            self._command("POST", "/v1/source/readmit", {"server": server})
+
+    def check_rejoin(self, server: str, identity: str, server_id: int) -> RejoinCheck:
+        body = {"server": server, "identity": identity, "server_id": server_id}
+        return self._typed(RejoinCheck, self._command("POST", "/v1/source/rejoin/check", body))
+
+    def download_errant(self, file_id: str) -> Download:
+        return self.stream(f"/v1/source/errant/{_segment(file_id)}", COMMAND_TIMEOUT)
+
+    def dismiss_errant(self, file_id: str) -> None:
+        self._command("POST", f"/v1/source/errant/{_segment(file_id)}/dismiss")
+
+    # Replicas
+
+    def serving(self) -> Serving:
+        return self._typed(Serving, self.get("/v1/serving"))
+
+    def disconnect_replica(self, replica: str) -> None:
+        self.send("DELETE", f"/v1/replicas/{_segment(replica)}")
+
+    def forget_replica(self, replica: str) -> None:
+        self.send("DELETE", f"/v1/replicas/{_segment(replica)}?away=true")
+
+    def forget_filtered(self, replica: str) -> None:
+        self._command("DELETE", f"/v1/replicas/{_segment(replica)}/filtered")
+
+    # Binlogs, the log and the archive
+
+    def binlogs(self) -> Sequence[Binlog]:
+        return self._list(Binlog, self.get("/v1/binlogs", COMMAND_TIMEOUT))
+
+    def find_gtid(self, gtid: str) -> BinlogPosition:
+        return self._find({"gtid": gtid})
+
+    def find_time(self, when: float) -> BinlogPosition:
+        """Return the first transaction that was committed at or after a Unix time."""
+        seconds, microseconds = divmod(round(when * 1_000_000), 1_000_000)
+        return self._find({"time": seconds, "microseconds": microseconds})
+
+    def _find(self, query: Mapping[str, object]) -> BinlogPosition:
+        path = f"/v1/binlogs/find?{urlencode(query, quote_via=quote)}"
+        return self._typed(BinlogPosition, self.get(path, COMMAND_TIMEOUT))
+
+    def download_binlog(self, file: str, start: int = 4) -> Download:
+        """Download a file's header, and its events from the position `start` on."""
+        return self.stream(binlog_path(file, start), COMMAND_TIMEOUT)
+
+    def purge(
+        self, to: str | None, before: float | None, *, dry_run: bool = False, keep_archived: bool = False
+    ) -> PurgeResult:
+        body = {"to": to, "before": before, "dry_run": dry_run} | ({"keep_archived": True} if keep_archived else {})
+        return self._typed(PurgeResult, self._command("POST", "/v1/binlogs/purge", body))
+
+    def verify_log(self, seconds: float) -> Iterator[object]:
+        """Yield lines of progress, and then the report. `seconds` is the timeout for each."""
+        return self.lines("POST", "/v1/verify", seconds)
+
+    def repair(self, segment: str, seconds: float) -> RepairResult:
+        return self._typed(RepairResult, self.send("POST", "/v1/verify/mend", {"segment": segment}, seconds))
+
+    def archive(self) -> ArchiveStatus:
+        return self._typed(ArchiveStatus, self.get("/v1/archive"))
+
+
+def binlog_path(file: str, start: int = 4) -> str:
+    return f"/v1/binlogs/{_segment(file)}" + ("" if start == 4 else f"?from={start}")
+
+
+def _segment(name: str) -> str:
+    return quote(name, safe="")

@@ -1,0 +1,198 @@
+"""The responses about the managed servers: protection, promotions, drains and rejoins."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from typing import Literal
+
+ProtectionState = Literal["off", "protected", "unprotected"]
+
+
+@dataclass(frozen=True, slots=True)
+class Protection:
+    """Whether the source could fail now without losing a commit that a client saw succeed, and be replaced quickly.
+
+    ``state``: ``off`` if ``source.failover`` is not configured, so that Kingbus does not poll the servers.
+    ``reasons``: why the source is not protected.
+    """
+
+    state: ProtectionState
+    reasons: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """A server that is configured as a possible next source.
+
+    ``reasons``: why it cannot be promoted now. ``able`` is true if there are none.
+    ``door``: its access mode: closed (fenced), readable (read-only) or open (writable); null if it is unreachable.
+    """
+
+    server: str
+    able: bool
+    reasons: Sequence[str]
+    door: str | None = None
+
+
+ServerState = Literal["up", "detached", "down", "refused", "unknown"]
+
+
+@dataclass(frozen=True, slots=True)
+class ServerHealth:
+    """The state of a managed server."""
+
+    server: str
+    role: Literal["source", "former source", "candidate"]
+    state: ServerState
+    error: str = ""
+    errant_gtids: str = ""
+    obstacle: str = ""
+    behind: bool = False
+    rejoin: AutomaticRejoin | None = None
+    restarts: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class NextFailover:
+    """The next step for a source that has failed."""
+
+    state: Literal["waiting", "running", "blocked"]
+    text: str
+    seconds: float | None = None
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class LastFailover:
+    """The replacement of a source that had failed."""
+
+    time: int
+    former: str
+    to: str
+    reason: str
+    automatic: bool
+    protected: bool
+
+
+@dataclass(frozen=True, slots=True)
+class LastPromotion:
+    """A promotion that has finished."""
+
+    time: int
+    former: str
+    to: str
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A step of a promotion.
+
+    ``seconds``: its duration. In a dry run, an estimate, or null if there is none.
+    ``statements``: the SQL that is sent to ``server``.
+    """
+
+    text: str
+    seconds: float | None = None
+    server: str | None = None
+    statements: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PromotionResult:
+    """The response to ``POST /v1/source/promote``.
+
+    ``closed_seconds``: how long writes were stopped; null in a dry run, or if the old source had already failed.
+    ``already_done``: true if this request changed nothing and reports an earlier promotion.
+    """
+
+    to: str
+    former: str
+    steps: Sequence[Step]
+    closed_seconds: float | None = None
+    warnings: Sequence[str] = ()
+    already_done: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DrainResult:
+    """The response to ``POST /v1/source/drain``. `admin.descriptions` has the fields."""
+
+    server: str
+    state: Literal["drained", "undone"]
+    source: str
+    closed_seconds: float | None = None
+    warnings: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Primary:
+    """The response to ``GET /v1/source/primary``.
+
+    ``open``: whether clients can write to the source; null if it is unreachable.
+    ``promotion``: the promotion in progress and its current step.
+    ``warnings``: what cannot be verified about the servers.
+    """
+
+    server: str
+    open: bool | None
+    protected: Protection
+    candidates: Sequence[Candidate]
+    promotion: str | None = None
+    warnings: Sequence[str] = ()
+    managed: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RejoinCheck:
+    """The response to ``POST /v1/source/rejoin/check``. `admin.descriptions` has the fields."""
+
+    was_source: bool
+    accounts: Sequence[str]
+    statements: Sequence[str]
+    obstacle: str
+
+
+class RejoinState(StrEnum):
+    """How far a former source has come back."""
+
+    WAITING = auto()
+    RUNNING = auto()
+    FAILED = auto()  # for a reason that may pass
+    REFUSED = auto()
+    REJOINED = auto()
+    REWOUND = auto()
+    LEFT = auto()  # to an administrator
+
+    @property
+    def is_closed(self) -> bool:
+        return self in (RejoinState.REJOINED, RejoinState.REWOUND, RejoinState.LEFT)
+
+
+@dataclass(frozen=True, slots=True)
+class AutomaticRejoin:
+    """The return of a server that the promotion with that number has replaced: see `healing`. Also part of the API."""
+
+    state: RejoinState
+    promotion: int
+    time: int
+    reason: str = ""
+    advice: str = ""
+    failures: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class SavedErrant:
+    """A file of errant transactions: see `healing.errant_files`. Also part of the API."""
+
+    id: str
+    server: str
+    promotion: int
+    time: int
+    transactions: int
+    gtids: str
+    bytes: int
+    archive: str | None
+    nodes: Sequence[str]
+    dismissed: bool = False

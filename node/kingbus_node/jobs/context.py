@@ -1,0 +1,52 @@
+"""What every job is given besides its request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+from kingbus_node.api.client import AdminClient
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.select_archive import open_archive
+from kingbus_node.config.schema import ArchiveReaderConfig
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.jobs.cluster_files.location import ClusterLocation
+
+
+@dataclass(frozen=True)
+class JobContext:
+    """The cluster, the DBA and the terminal. Nothing is read or contacted until a job asks for it."""
+
+    cluster: ClusterLocation
+    client: AdminClient
+    observer: Observer  # shows steps and progress, and in a dry run the SQL
+    archive_name: str | None = None  # if ``archive.url`` holds several
+    defaults_file: Path | None = None
+    confirm: Callable[[str], bool] = lambda _question: False
+
+    @property
+    def dry_run(self) -> bool:
+        return self.observer.dry_run
+
+    @cached_property
+    def login(self) -> Login:
+        """The DBA's login. Raises OperationError."""
+        return Login.read(self.defaults_file)
+
+    @cached_property
+    def archive_config(self) -> ArchiveReaderConfig:
+        """The settings with which the archive is read. Raises OperationError and ConfigError."""
+        if (config := self.cluster.archive_config()) is None:
+            raise OperationError(
+                "found no archive settings. Run `. cluster/env`, or give --config with a node's configuration file",
+                Reason.BACKUP,
+            )
+        return config
+
+    def open_archive(self) -> ArchiveCatalog:
+        """Raise what `archive_config` does, RestoreError or BucketError."""
+        return open_archive(self.archive_config.archive, self.archive_name)

@@ -1,0 +1,31 @@
+"""Polls for a condition outside this process. Within a process, wait on a condition variable instead."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+_T = TypeVar("_T")
+Pause = Callable[[float], object]
+"""Lets that many seconds pass. It may raise to end the wait, as `Observer.check_interrupt` does."""
+
+
+def polling(seconds: float, interval: float, pause: Pause | None = None) -> Iterator[float]:
+    """Yield the time waited: at once, and then after each pause, until a turn ends after `seconds`.
+
+    The ``else`` of the loop, or the code after it, handles the timeout.
+    """
+    started = time.monotonic()
+    yield 0.0
+    while time.monotonic() - started < seconds:
+        (pause or time.sleep)(interval)
+        yield time.monotonic() - started
+
+
+def wait_until(condition: Callable[[], _T], seconds: float, interval: float, pause: Pause | None = None) -> _T | None:
+    """Return the first true value of `condition`, or None if there is none within `seconds`."""
+    for _ in polling(seconds, interval, pause):
+        if result := condition():
+            return result
+    return None
