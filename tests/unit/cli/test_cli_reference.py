@@ -31,8 +31,7 @@ forwards them to the leader if necessary. `node`, `config check`, `setup`, `cert
   and `-o yaml` print the node's response. Colors and progress bars appear only on a terminal. Errors go to standard
   error.
 - **Tab completion.** See [`kingbus completion`](#kingbus-completion).
-- **Exit codes.** 0 for success, 1 for failure, 2 for a usage error. `gtid contains` exits with 1 for "no", and
-  [`status --check`](#kingbus-status) with the cluster's health.
+- **Exit codes.** 0 for success, 1 for failure, 2 for a usage error. Some commands have [further codes](exit-codes.md).
 
 `kingbus COMMAND --help` prints the same text as this page.
 """
