@@ -15,12 +15,13 @@ import click
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.cli import output
-from kingbus_node.cli.job import Progress, log_in
+from kingbus_node.cli.job import Progress
 from kingbus_node.config.loader import configured_servers, load_archive_config
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain, await_backups, choose_chain
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan
 from kingbus_node.jobs.recovery.restore.served_log import Restore

@@ -14,10 +14,11 @@ import click
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import FillOptions, fill_options
+from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.options import ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.prepare import WORK_LEFT, failover_option, ignore_replica_option, rejoin_option, replica_option
 from kingbus_node.cli.replicas import account_options
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ def add_candidate(
     with needs_node_extra():
         from kingbus_node.cli.candidates_add import Addition, AdditionOptions
         from kingbus_node.cli.job import provisioning
-        from kingbus_node.cli.replicas_add import find_account
+        from kingbus_node.jobs.copies.inputs import find_account
     options = AdditionOptions(server, defaults_file, fill, mode, rejoin, replicas, ignored_replicas)
     with provisioning(server, dry_run=dry_run) as observer, _open(directory, client, observer) as rollout:
         files = rollout.files

@@ -17,11 +17,8 @@ from typing import Final
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli import rewind
-from kingbus_node.cli.fill_options import FillOptions
-from kingbus_node.cli.job import log_in
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.prepare import print_lines, work_left
-from kingbus_node.cli.replicas_add import read_cluster, read_origin, with_archive
 from kingbus_node.cli.running_cluster import ApiLookup
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -38,7 +35,11 @@ from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.cluster_files.files import ClusterFiles
 from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
+from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.inputs import read_origin, with_archive
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
@@ -216,7 +217,7 @@ class Addition:
     def _fill(self, fill: FillOptions, observer: Observer) -> None:
         account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
         with self._session(Job.FILL, observer) as session:
-            report = NewReplica(session, cluster, read_origin(self._client, session, cluster, fill)).add(account)
+            report = NewReplica(session, cluster, read_origin(session, cluster, fill)).add(account)
         for line in () if report is None or observer.dry_run else report.lines():
             observer.note(line)
 

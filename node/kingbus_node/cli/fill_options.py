@@ -3,30 +3,15 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields
-from pathlib import Path
+from collections.abc import Callable
+from dataclasses import fields
 from typing import Any, Final
 
 import click
 
 from kingbus_node.cli.options import FILE, ServerAddress, archive_option
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
-from kingbus_node.util.addresses import Address
-
-
-@dataclass(frozen=True, slots=True)
-class FillOptions:
-    donor: Address | None = None
-    method: str = "auto"
-    backup: str | None = None
-    config: Path | None = None
-    archive: str | None = None
-    source_defaults_file: Path | None = None
-    nodes: Sequence[Address] = ()
-    accept_differences: bool = False
-    connections: int = 0
-
 
 accept_differences_option: Final = click.option(
     "--accept-differences",

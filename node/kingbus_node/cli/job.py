@@ -18,11 +18,8 @@ from kingbus_node.cli import output
 from kingbus_node.cli.options import default_directory
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
+from kingbus_node.dbserver.errors import Disconnected, ServerError
 from kingbus_node.jobs.cluster_files.location import ClusterDirectory, ClusterLocation
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.store.errors import StoreError
@@ -93,25 +90,6 @@ class Progress(Observer):
         """Erase the progress line."""
         if self._is_terminal:
             click.echo("\r\x1b[K", nl=False, err=True)
-
-
-def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job) -> DbaSession:
-    """Use the first login that a server accepts, which may have its own accounts or already the source's. `option`
-    names the file with the source's login.
-    """
-    refusals = []
-    for login in logins:
-        try:
-            return DbaSession(login, server, observer, job=job)
-        except Refused as error:
-            if error.code not in UNKNOWN_LOGIN:
-                raise
-            refusals.append(error)
-    raise OperationError(
-        f"{refusals[0]}. If an earlier run has already loaded a copy there, the server has the source's accounts: give "
-        f"{option} the login of one of its administrators",
-        Reason.PRIVILEGES,
-    ) from refusals[0]
 
 
 @contextlib.contextmanager

@@ -20,7 +20,6 @@ from kingbus_node.cli.apply.rollout import Rollout, UnreachedHostsError
 from kingbus_node.cli.given_password import read_given_password
 from kingbus_node.cli.job import AGAIN, provisioning
 from kingbus_node.cli.output import field, items, printable
-from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
@@ -34,7 +33,7 @@ from kingbus_node.jobs.changes.passwords.rotation import (
     Rotation,
     RotationOptions,
 )
-from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 _STATUS_ATTEMPTS: Final = 5  # a busy node can miss the 1.5 s in which another one expects its readers

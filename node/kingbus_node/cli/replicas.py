@@ -15,9 +15,10 @@ from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.binlog.table_names import split_pattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import FillOptions, fill_options
+from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, size, text
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.units import parse_duration
 

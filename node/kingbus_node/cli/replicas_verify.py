@@ -13,10 +13,10 @@ from kingbus_node.api.connection import AdminError, NoResponseError
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cli.job import provisioning
 from kingbus_node.cli.output import Format, field, items, print_result, printable
-from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.fingerprints import Difference, ObjectName
+from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.verify.replica import Cluster, ReplicaCheck, Request
 from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict

@@ -127,12 +127,13 @@ def restore(
     with needs_node_extra():
         from kingbus_node.archive.select_archive import open_archive
         from kingbus_node.cli import restore_into
-        from kingbus_node.cli.job import Progress, log_in
+        from kingbus_node.cli.job import Progress
         from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
         from kingbus_node.dbserver.dba.errors import OperationError
         from kingbus_node.dbserver.dba.login import Login
         from kingbus_node.dbserver.dba.privileges import Job
         from kingbus_node.dbserver.errors import ServerError
+        from kingbus_node.jobs.copies.logins import log_in
         from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
         from kingbus_node.jobs.recovery.restore.served_log import Restore
         from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns

@@ -17,10 +17,8 @@ from kingbus_node.api.connection import AdminError
 from kingbus_node.api.failover import RejoinCheck
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cli import output
-from kingbus_node.cli.fill_options import FillOptions
-from kingbus_node.cli.job import log_in, provisioning
+from kingbus_node.cli.job import provisioning
 from kingbus_node.cli.output import Format, field
-from kingbus_node.cli.replicas_add import read_cluster, read_origin
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
@@ -30,7 +28,10 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.changes.passwords.rebuilt import adopt_source_passwords
 from kingbus_node.jobs.copies.attach import ReplicationAccount
-from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.inputs import read_origin
+from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
@@ -129,7 +130,7 @@ class _NewCopy:
         self.report = FillReport.read(self._session)
 
     def _replica(self) -> NewReplica:
-        origin = read_origin(self._client, self._session, self._cluster, self._options.fill)
+        origin = read_origin(self._session, self._cluster, self._options.fill)
         return NewReplica(self._session, self._cluster, origin)
 
 

@@ -9,9 +9,9 @@ import click
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import DEFAULT_URL, AdminError
 from kingbus_node.cli.output import field, items
-from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.changes.prepare.running_cluster import ClusterReader, RunningCluster
+from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.util.addresses import Address
 
 

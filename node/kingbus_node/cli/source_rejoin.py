@@ -9,9 +9,10 @@ import click
 from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import FillOptions, fill_options
+from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, Report, output_option, show
+from kingbus_node.jobs.copies.fill_options import FillOptions
 
 
 @click.command("rejoin")
@@ -66,9 +67,13 @@ def rejoin_source(
     if rewind or rebuild:
         with needs_node_extra():
             from kingbus_node.cli import rewind as steps
-            from kingbus_node.cli.replicas_add import read_account
+            from kingbus_node.dbserver.dba.errors import OperationError
+            from kingbus_node.jobs.copies.inputs import read_account
 
-        account = None if user is None or password_file is None else read_account(user, password_file)
+        try:
+            account = None if user is None or password_file is None else read_account(user, password_file)
+        except OperationError as error:
+            raise click.ClickException(str(error)) from error
         address = ServerAddress().convert(server, None, None)
         options = steps.RejoinOptions(address, defaults_file, account, save_dir or Path(), fill, rebuild, yes, dry_run)
         steps.run(client, options, form)

@@ -7,9 +7,9 @@ from unittest import mock
 import pytest
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.cli import replicas_add
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.copies import cluster
 
 
 def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
@@ -19,8 +19,8 @@ def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
     wait_until(lambda: node.status()["leader"], 60, "the node to lead")
     client = AdminClient([f"http://127.0.0.1:{node.admin_port}"])
 
-    with mock.patch.object(replicas_add, "_FIRST_BINLOG_WAIT", 0.5), pytest.raises(OperationError, match="no binlogs"):
-        replicas_add.read_cluster(client)
+    with mock.patch.object(cluster, "_FIRST_BINLOG_WAIT", 0.5), pytest.raises(OperationError, match="no binlogs"):
+        cluster.read_cluster(client)
 
     get, asked = client.get, []
 
@@ -32,4 +32,4 @@ def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
         return get(path)
 
     monkeypatch.setattr(client, "get", get_and_start_the_source)
-    assert replicas_add.read_cluster(client).state.executed is not None
+    assert cluster.read_cluster(client).state.executed is not None

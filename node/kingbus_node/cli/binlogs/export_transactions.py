@@ -20,8 +20,8 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import format_checksum
 from kingbus_node.binlog.stream import EventBlock, LargeEvent
 from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
-from kingbus_node.cli.cluster_binlogs import ApiBinlogs
 from kingbus_node.cli.output import field, items
+from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.recovery.inversion.transactions import BETWEEN_TRANSACTIONS, single_events
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.gtid_text import normalize_gtids

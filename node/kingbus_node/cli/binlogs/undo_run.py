@@ -20,13 +20,13 @@ from kingbus_node.cli import output
 from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
 from kingbus_node.cli.job import provisioning
 from kingbus_node.cli.output import Format
-from kingbus_node.cli.replicas_add import read_cluster
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
 from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoOptions, UndoResult, UndoRun
 from kingbus_node.util.addresses import Address

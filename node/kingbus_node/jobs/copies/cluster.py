@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import time
+import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.replicas import Serving
 from kingbus_node.archive.positions import Anchor, has_position
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
@@ -15,19 +17,23 @@ from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
 from kingbus_node.cluster.filtered_replicas import Filtered, find_filtered
 from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba.channel import channel_users
+from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
-from kingbus_node.jobs.copies.cluster_binlogs import ClusterBinlogs
+from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.copies.follow import position_goal
 from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState, accepted_purged
-from kingbus_node.util.addresses import Address
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.waiting import polling, wait_until
 
 _ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
+_FIRST_BINLOG_WAIT: Final = 15.0
+"""Seconds. A new cluster connects to its source only when its last voter has caught up, after `members add` returns."""
 _POLL_INTERVAL: Final = 0.2
 
 
@@ -44,9 +50,17 @@ class ClusterView:
     state: LogState
     read_state: Callable[[], LogState]
     filtered_users: Collection[str]
-    forget_filtered: Callable[[str], None]  # tells the cluster that a filtered replica's data has been replaced
-    read_created: Callable[[FilePosition], int | None]  # `Anchor.created`; None if no dump can start at the position
-    binlogs: ClusterBinlogs
+    api: AdminClient | None  # the leader's own rewind has none
+
+    @property
+    def client(self) -> AdminClient:
+        if self.api is None:
+            raise OperationError("Kingbus never fills a server by itself")
+        return self.api
+
+    @property
+    def binlogs(self) -> ApiBinlogs:
+        return ApiBinlogs(self.client)
 
     @property
     def executed(self) -> ExecutedSet:
@@ -81,12 +95,13 @@ class ClusterView:
 
     def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
         """Return those of a server's GTIDs that the log lacks, after giving them time to arrive."""
-        deadline = time.monotonic() + _ARRIVAL_WAIT
-        self.refresh()
-        while (beyond := compare(gtids, self.state).errant()) and time.monotonic() < deadline:
-            wait(_POLL_INTERVAL)
+
+        def has_arrived() -> bool:
             self.refresh()
-        return beyond
+            return not compare(gtids, self.state).errant()
+
+        wait_until(has_arrived, _ARRIVAL_WAIT, _POLL_INTERVAL, wait)
+        return compare(gtids, self.state).errant()
 
     def errant_gtids(self, session: DbaSession, position: ExecutedSet) -> ExecutedSet:
         """Return the transactions of a server at `position` that the log lacks. Raises ServerError."""
@@ -97,12 +112,11 @@ class ClusterView:
 
     def has_anchor(self, anchor: Anchor, wait: Callable[[float], None]) -> bool:
         """Return whether the nodes serve an anchor's position, and in its history, after giving it time to arrive."""
-        deadline = time.monotonic() + _ARRIVAL_WAIT
-        self.refresh()
-        while not has_position(self.state, anchor.position) and time.monotonic() < deadline:
-            wait(_POLL_INTERVAL)
+        for _ in polling(_ARRIVAL_WAIT, _POLL_INTERVAL, wait):
             self.refresh()
-        return self.read_created(anchor.position) == anchor.created
+            if has_position(self.state, anchor.position):
+                break
+        return self.binlogs.read_created(anchor.position) == anchor.created
 
     def goal(self, position: ExecutedSet) -> Position:
         """Return the position at which a server that has the GTIDs `position` has caught up."""
@@ -124,7 +138,7 @@ class ClusterView:
         """Return whether the nodes still have every transaction that a server with the GTIDs `position` lacks. It
         starts `at` a file and position, or else after those.
         """
-        if self.state.metadata.may_lack_anonymous(position) if at is None else self.read_created(at) is None:
+        if self.state.metadata.may_lack_anonymous(position) if at is None else self.binlogs.read_created(at) is None:
             return False
         position = with_abandoned(position, self.state)
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
@@ -139,3 +153,33 @@ class ClusterView:
             return gtids
         known = MariadbState.expect(position).position()
         return MariadbState(gtid for gtid in gtids if str(gtid.domain) not in forgotten or gtid.domain in known)
+
+
+def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterView:
+    """Ask a node about its cluster. `nodes` replace the nodes' own addresses. Raises OperationError and AdminError."""
+    for _ in polling(_FIRST_BINLOG_WAIT, _POLL_INTERVAL):
+        status = client.status()
+        if client.stale:
+            raise OperationError(f"{client.stale}. Try again, or name another node with --admin")
+        serving = client.serving()
+        state = _log_state(serving)
+        if state.executed is not None:
+            return ClusterView(
+                nodes=nodes or [Address.parse(node) for node in serving.nodes],
+                source=Address.parse(str(status.source.endpoint), MYSQL_PORT),
+                server_id=serving.server_id,
+                reader_id=serving.source_server_id,
+                replicas={replica.uuid or replica.id: replica.server_id for replica in status.replicas},
+                has_failover=status.failover != "off",
+                state=state,
+                read_state=lambda: _log_state(client.serving()),
+                filtered_users=serving.filtered_users,
+                api=client,
+            )
+        if status.source.state in ("refused", "stopped"):
+            break
+    raise OperationError("the cluster has no binlogs yet: see `kingbus status`")
+
+
+def _log_state(serving: Serving) -> LogState:
+    return LogState.from_json(json.loads(serving.log))

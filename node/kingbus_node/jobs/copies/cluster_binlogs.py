@@ -1,31 +1,53 @@
-"""The binlogs of a running cluster, as a command reads them."""
+"""Reads the binlogs of a running cluster through the admin API."""
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import Generator
+from functools import partial
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import RefusedError
+from kingbus_node.binlog.constants import BINLOG_MAGIC, HEADER_LENGTH
+from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.stream import EventBlock
+from kingbus_node.binlog.stream import CHUNK, EventBlock
 
 
-class ClusterBinlogs(ABC):
-    """The files that the nodes serve."""
+class ApiBinlogs:
+    """The files that the nodes serve. Methods raise AdminError."""
 
-    @abstractmethod
+    def __init__(self, client: AdminClient) -> None:
+        self._client = client
+
     def files(self) -> list[str]:
         """Return their names, oldest first."""
+        return [file.name for file in self._client.binlogs()]
 
-    @abstractmethod
     def find(self, gtid: str) -> FilePosition | None:
         """Return where a transaction starts, or None if no file has it."""
+        try:
+            found = self._client.find_gtid(gtid)
+        except RefusedError:
+            return None
+        return FilePosition(found.file, found.position)
 
-    @abstractmethod
     def read(self, start: FilePosition) -> Generator[bytes | EventBlock]:
         """Yield a file's first event, and its events from `start` on."""
+        with self._client.download_binlog(*start) as read:
+            read(len(BINLOG_MAGIC))
+            yield from iter(partial(read, CHUNK), b"")
 
     def read_from_gtid(self, gtid: MariadbGtid) -> Generator[bytes | EventBlock]:
         """Implement `history.ReadLog`."""
         if (start := self.find(str(gtid))) is not None:
             yield from self.read(start)
+
+    def read_created(self, position: FilePosition) -> int | None:
+        """Return `Anchor.created` of a position, or None if no dump can start there."""
+        try:
+            with self._client.download_binlog(*position) as read:
+                header = read(len(BINLOG_MAGIC) + HEADER_LENGTH).removeprefix(BINLOG_MAGIC)
+        except RefusedError:
+            return None
+        return EventHeader.parse(header).timestamp if len(header) == HEADER_LENGTH else None

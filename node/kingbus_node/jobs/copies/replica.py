@@ -292,7 +292,7 @@ class NewReplica:
         filtered = self._cluster.find_filtered(self._session)
         if filtered is not None and filtered.is_recorded:
             self._observer.step(f"Tell the cluster that {self._session.address} is no longer a filtered replica")
-            self._session.after_changes(lambda: self._cluster.forget_filtered(filtered.replica))
+            self._session.after_changes(lambda: self._cluster.client.forget_filtered(filtered.replica))
 
     def _change_back(self, record: FillJournal) -> None:
         originals, record.settings = record.settings, {}

@@ -12,16 +12,13 @@ import select
 import tempfile
 import threading
 import time
-from collections.abc import Generator
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 
 from pymysql.constants import ER
 
 from kingbus_node.api.failover import RejoinCheck, RejoinState
-from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.stream import EventBlock
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
@@ -33,7 +30,6 @@ from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure
 from kingbus_node.healing.calls import RewindRequests, RewindTask
 from kingbus_node.jobs.copies.cluster import ClusterView
-from kingbus_node.jobs.copies.cluster_binlogs import ClusterBinlogs
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
 from kingbus_node.jobs.recovery.rewind.progress import RejoinProgress, RejoinRecord, RejoinResult
@@ -75,23 +71,6 @@ class _CoreClient:
     def keep(self, path: Path, result: RejoinResult) -> str:
         file_id = self._core.call(_CALL_TIMEOUT, RewindRequests.keep, path, result.errant_gtids, result.transactions)
         return f"`kingbus source errant fetch {file_id}`"
-
-
-def _refuse_copy(*_: object) -> NoReturn:
-    raise OperationError("Kingbus never fills a server by itself")
-
-
-class _NoBinlogs(ClusterBinlogs):
-    """Only a command that fills a server reads the cluster's binlogs."""
-
-    def files(self) -> list[str]:
-        _refuse_copy()
-
-    def find(self, gtid: str) -> FilePosition | None:
-        _refuse_copy(gtid)
-
-    def read(self, start: FilePosition) -> Generator[bytes | EventBlock]:
-        _refuse_copy(start)
 
 
 class _LogObserver(Observer):
@@ -181,9 +160,7 @@ class RewindChild:
             state=self._leader.state(),
             read_state=self._leader.state,
             filtered_users=task.filtered_users,
-            forget_filtered=_refuse_copy,
-            read_created=_refuse_copy,
-            binlogs=_NoBinlogs(),
+            api=None,
         )
 
 

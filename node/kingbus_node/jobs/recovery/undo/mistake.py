@@ -141,7 +141,7 @@ class Mistake(TransactionReader):
         """Read the transactions. Raises CannotUndoError if one is missing, BinlogError and OSError."""
         self._tick = tick
         for place in places:
-            if cluster.read_created(place) is None or not self._read_from(cluster, place, None):
+            if cluster.binlogs.read_created(place) is None or not self._read_from(cluster, place, None):
                 raise _missing(f"no transaction starts at {place} in the cluster's binlogs")
         while str(gtids):
             first = gtids.first()

@@ -1,0 +1,22 @@
+"""The user's choices for filling a server. Importing it needs no library."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from kingbus_node.util.addresses import Address
+
+
+@dataclass(frozen=True, slots=True)
+class FillOptions:
+    donor: Address | None = None
+    method: str = "auto"
+    backup: str | None = None
+    config: Path | None = None
+    archive: str | None = None
+    source_defaults_file: Path | None = None
+    nodes: Sequence[Address] = ()
+    accept_differences: bool = False
+    connections: int = 0

@@ -1,0 +1,76 @@
+"""Turns the options of a job that fills a server into its replication account and the origin of its data."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.select_archive import open_archive
+from kingbus_node.config.loader import load_archive_config
+from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, REPLICAS_USER, ClusterFiles
+from kingbus_node.jobs.copies.attach import ReplicationAccount
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.replica_plan import Method, Origin
+from kingbus_node.serve.users import plaintext_password
+from kingbus_node.util import text_files
+from kingbus_node.util.allocator import free_large_buffers
+
+
+def find_account(files: ClusterFiles, user: str | None, password_file: Path | None, ca: str) -> ReplicationAccount:
+    """Return the account that the options name, with the password from the cluster's files unless they give one."""
+    user, users = user or REPLICAS_USER, files.config.serve.users_file
+    if password_file is not None:
+        return read_account(user, password_file, ca)
+    if (password := plaintext_password(users, user)) is None:
+        raise OperationError(
+            f"{files.shown(users)} has no password of {user} in clear text. Give --user and --password-file"
+        )
+    return ReplicationAccount(user, password, ca)
+
+
+def with_archive(options: FillOptions, files: ClusterFiles) -> FillOptions:
+    """Let the options read backups with the settings in the cluster's files, unless they name others."""
+    has_own = options.config is not None or files.config.archive.url is None
+    return options if has_own else replace(options, config=files.home / CONFIGURATION)
+
+
+def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAccount:
+    try:
+        return ReplicationAccount(user, text_files.read_password(password_file).decode(), ca)
+    except (OSError, UnicodeError) as error:
+        raise OperationError(f"--password-file {password_file}: expected a text file: {error}") from error
+
+
+def read_origin(session: DbaSession, cluster: ClusterView, options: FillOptions) -> Origin:
+    file = options.source_defaults_file
+    return Origin(
+        login=session.login if file is None else Login.read(file),
+        open_archive=partial(_open_archive, cluster, options),
+        donor=options.donor,
+        method=Method(options.method),
+        backup=options.backup,
+        accept_differences=options.accept_differences,
+        connections=options.connections,
+    )
+
+
+def _open_archive(cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
+    free_large_buffers()  # several threads download the parts of a backup
+    if options.config is not None:
+        return open_archive(load_archive_config(options.config).archive, options.archive)
+    url = cluster.client.archive().url
+    instead = f"copy a running server, as with --from {cluster.source}"
+    if url is None:
+        raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
+    if not url.startswith("file://"):  # only the configuration has a store's endpoint and credentials
+        raise OperationError(
+            f"to read the backups in {url}, give --config with a node's configuration file. Or {instead}", Reason.BACKUP
+        )
+    return open_archive(ArchiveSettings(url=url), options.archive)

@@ -1,0 +1,30 @@
+"""Logs in to a server that may have its own accounts or already the source's."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Refused
+from kingbus_node.util.addresses import Address
+
+
+def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job) -> DbaSession:
+    """Use the first login that the server accepts. `option` names the file with the source's login."""
+    refusals = []
+    for login in logins:
+        try:
+            return DbaSession(login, server, observer, job=job)
+        except Refused as error:
+            if error.code not in UNKNOWN_LOGIN:
+                raise
+            refusals.append(error)
+    raise OperationError(
+        f"{refusals[0]}. If an earlier run has already loaded a copy there, the server has the source's accounts: give "
+        f"{option} the login of one of its administrators",
+        Reason.PRIVILEGES,
+    ) from refusals[0]
