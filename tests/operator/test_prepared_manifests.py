@@ -16,12 +16,12 @@ from support.servers.documents import blocks
 from support.servers.stock import StockServer
 
 from kingbus_node.cli import main
-from kingbus_node.cli.kubectl_rollout import SpecRollout
 from kingbus_node.config.loader import load, parse
 from kingbus_node.dbserver.client.auth_plugins import parse_keys
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.jobs.cluster_files.spec_rollout import SpecRollout
 from kingbus_node.serve.users import plaintext_password
 from kingbus_operator.api.types import Cluster
 from kingbus_operator.build.common import Certificates, Inputs
@@ -72,7 +72,7 @@ def replace_first_source(shell: KubeShell, directory: Path, servers) -> None:
     key = rsa.generate_private_key(65537, 1024).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode().strip()
     kubectl = [str(directory / "bin/kubectl"), f"--kubeconfig={directory}/kubeconfig"]
-    client = SimpleNamespace(get=lambda _: {"source_server_id": 10, "server_id": 11})
+    client = SimpleNamespace(serving=lambda: SimpleNamespace(source_server_id=10, server_id=11))
 
     def spec():
         return yaml.safe_load(shell.run("kubectl get blc orders -o yaml"))["spec"]["source"]

@@ -32,7 +32,7 @@ _MODULES: Final = {
     "passwords": "passwords",
     "replicas": "replicas",
     "restore": "restore",
-    "setup": "setup.command",
+    "setup": "setup",
     "source": "source",
     "status": "status",
     "users": "users.commands",

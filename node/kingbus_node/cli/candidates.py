@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from contextlib import AbstractContextManager
-from contextvars import ContextVar
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -23,23 +21,7 @@ from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
     from kingbus_node.dbserver.dba.observer import Observer
-    from kingbus_node.jobs.cluster_files.files import ClusterFiles
-
-
-class Deployment(Protocol):
-    """The part of a `Rollout` that these commands use."""
-
-    @property
-    def files(self) -> ClusterFiles: ...
-
-    def apply(self) -> object:
-        """Put the changes in `files` into effect. Return a true value if that waits for the user."""
-
-
-OPEN_ROLLOUT: Final[ContextVar[Callable[[Path, AdminClient, Observer], AbstractContextManager[Deployment]]]] = (
-    ContextVar("open_rollout")
-)
-"""Replaces `Rollout.open` where the nodes do not get their settings from the cluster's directory."""
+    from kingbus_node.jobs.cluster_files.location import Deployment
 
 _dry_run_option: Final = click.option(
     "--dry-run", is_flag=True, help="Print the steps and the SQL, but change nothing."
@@ -47,9 +29,9 @@ _dry_run_option: Final = click.option(
 
 
 def _open(directory: Path, client: AdminClient, observer: Observer) -> AbstractContextManager[Deployment]:
-    from kingbus_node.cli.apply.rollout import Rollout
+    from kingbus_node.cli.job import LOCATION
 
-    return OPEN_ROLLOUT.get(Rollout.open)(directory, client, observer)
+    return LOCATION.get()(directory, None).change(client, observer)
 
 
 @click.group()

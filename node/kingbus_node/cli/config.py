@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from kingbus_node.cli.apply.command import apply_config
+from kingbus_node.cli.config_apply import apply_config
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import config_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, printable, show, text
@@ -38,9 +38,9 @@ def check(path: Path, tables: Sequence[str], form: Format) -> None:
     variables. Warnings go to standard error and leave the exit code at 0; after an error it is 1.
     """
     with needs_node_extra():
-        from kingbus_node.cli.config_files import check_files
         from kingbus_node.cli.config_tables import parse_table, table_access
         from kingbus_node.config.loader import ConfigError, effective_settings, load
+        from kingbus_node.jobs.cluster_files.check import check_files
     try:
         names = [parse_table(table) for table in tables]
     except ValueError as error:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
 import json
 import os
 import shutil
@@ -202,10 +203,10 @@ def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: 
     credentials = [*kubectl, "exec", pod, "--container=kingbus", "--", "sh", "-c", _CREDENTIALS]
     with contextlib.closing(AdminForward(kubectl, pod)) as forward, tempfile.NamedTemporaryFile("w") as ca_file:
         if edited is not None:
-            from kingbus_node.cli.candidates import OPEN_ROLLOUT
-            from kingbus_node.cli.kubectl_rollout import SpecRollout
+            from kingbus_node.cli.job import LOCATION
+            from kingbus_node.jobs.cluster_files.spec_rollout import BinlogCluster, SpecRollout
 
-            OPEN_ROLLOUT.set(SpecRollout(kubectl, edited, forward.renew).open)
+            LOCATION.set(functools.partial(BinlogCluster, rollout=SpecRollout(kubectl, edited, forward.renew)))
         try:
             result = subprocess.run(credentials, stdout=subprocess.PIPE, text=True, check=False)
             if result.returncode:  # kubectl has printed the error

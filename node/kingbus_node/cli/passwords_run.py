@@ -16,7 +16,6 @@ import click
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError, RefusedError
-from kingbus_node.cli.apply.rollout import Rollout, UnreachedHostsError
 from kingbus_node.cli.given_password import read_given_password
 from kingbus_node.cli.job import AGAIN, provisioning
 from kingbus_node.cli.output import field, items, printable
@@ -33,6 +32,7 @@ from kingbus_node.jobs.changes.passwords.rotation import (
     Rotation,
     RotationOptions,
 )
+from kingbus_node.jobs.cluster_files.apply.rollout import Rollout, UnreachedHostsError
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 

@@ -22,10 +22,10 @@ from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
-from kingbus_node.cli.setup.hosts import SharedSettings, write
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.cluster_files.files import known_hosts
+from kingbus_node.jobs.cluster_files.setup.hosts import SharedSettings, write
 
 COMMON = SharedSettings(
     3306,

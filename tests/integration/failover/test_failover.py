@@ -30,12 +30,12 @@ from support.servers.raw import dumping, file_command
 from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cli.setup.haproxy import configuration
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
+from kingbus_node.jobs.cluster_files.setup.haproxy import configuration
 from kingbus_node.util.addresses import Address
 
 UNGUARDED = Path(__file__).parent / "unguarded"

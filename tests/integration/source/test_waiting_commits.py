@@ -12,10 +12,10 @@ import pytest
 from support.servers import semi_sync
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cli.setup.hosts import probe_source
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, text
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.changes.setup import probe_source
 from kingbus_node.util.addresses import Address
 
 pytestmark = pytest.mark.parametrize("release", ["mariadb-10.11", pytest.param("mariadb-11.8", marks=pytest.mark.long)])

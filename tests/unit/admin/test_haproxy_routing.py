@@ -13,9 +13,9 @@ from support.tools import haproxy
 from unit.admin.fakes import FakeNode
 from unit.admin.servers import serving
 
-from kingbus_node.cli.setup.haproxy import configuration
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.cluster_files.setup.haproxy import configuration
 from kingbus_node.util.addresses import Address
 
 

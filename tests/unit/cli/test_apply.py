@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import os
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from support.servers.installed import contents
 from support.servers.shell import MACHINES
 
+from kingbus_node.api.cluster import Member
 from kingbus_node.cli import main
-from kingbus_node.cli.apply import ineffective, machine
-from kingbus_node.cli.apply.delivery import Delivery
-from kingbus_node.cli.apply.difference import FileDifference, HostRecord, compare, digest
-from kingbus_node.cli.apply.machine import Inspection, InstalledFile, Machine, MachineError, in_parallel
-from kingbus_node.cli.apply.restarts import keeps_quorum, restart_rank, voters
 from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.cluster_files.apply import ineffective, machine
+from kingbus_node.jobs.cluster_files.apply.delivery import Delivery
+from kingbus_node.jobs.cluster_files.apply.difference import FileDifference, HostRecord, compare, digest
+from kingbus_node.jobs.cluster_files.apply.machine import Inspection, InstalledFile, Machine, MachineError, in_parallel
+from kingbus_node.jobs.cluster_files.apply.restarts import keeps_quorum, restart_rank, voters
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 
 SOURCE = b"source: {endpoints: [db1], user: kingbus}\n"
@@ -147,7 +149,8 @@ def test_source_setting_is_stored_only_while_no_host_has_it(tmp_path, installed,
 
 
 def test_node_that_is_out_of_contact_restarts_first_and_the_leader_last():
-    status = {"leader": "a", "members": [{"name": name, "connected": name != "c", "match_index": 1} for name in "abc"]}
+    members = [Member(name, "", "follower", 1, connected=name != "c") for name in "abc"]
+    status = SimpleNamespace(leader="a", members=members)
     assert sorted("abc", key=lambda name: restart_rank(status, name)) == ["c", "b", "a"]
 
 
@@ -168,7 +171,8 @@ def test_restart_needs_a_majority_of_the_other_voters(names, absent, expected):
 
 def test_joining_member_does_not_vote_yet():
     roles = {"a": ("leader", False), "b": ("witness", False), "c": ("learner", True), "d": ("learner", False)}
-    status = {"members": [{"name": name, "role": role, "joining": joins} for name, (role, joins) in roles.items()]}
+    members = [Member(name, "", role, 1, connected=True, joining=joins) for name, (role, joins) in roles.items()]
+    status = SimpleNamespace(members=members)
     assert (voters(status), voters(status, or_joining=True)) == ({"a", "b"}, {"a", "b", "c"})
 
 

@@ -14,8 +14,8 @@ from unit.admin.servers import serving
 from kingbus_node.admin.server import AdminServer
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.passwords_run import _warn_of_checks_with_token
-from kingbus_node.cli.setup.haproxy import write_configuration
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files.setup.haproxy import write_configuration
 
 SETTINGS = """\
 source:

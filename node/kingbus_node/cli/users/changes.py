@@ -17,7 +17,6 @@ import click
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import RefusedError
-from kingbus_node.cli.apply.rollout import Rollout
 from kingbus_node.cli.given_password import read_given_password
 from kingbus_node.cli.job import provisioning
 from kingbus_node.cli.output import field, items, printable
@@ -30,6 +29,7 @@ from kingbus_node.jobs.changes.prepare.sessions import naming, open_servers
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
 from kingbus_node.jobs.changes.users.logins import check_logins
 from kingbus_node.jobs.changes.users.query_as import QueryAs
+from kingbus_node.jobs.cluster_files.apply.rollout import Rollout
 from kingbus_node.jobs.cluster_files.files import write_private
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.users import replication_user

@@ -22,7 +22,7 @@ from typing import Any, Final
 from cryptography.hazmat.primitives import serialization
 
 from kingbus_node.config.loader import EXTENDS, ConfigError, extended, parse, read_document, read_settings
-from kingbus_node.config.schema import Config
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.dbserver.client.auth_plugins import parse_keys
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files import layout
@@ -394,3 +394,9 @@ class NodeAccount:
     reads: bool = False  # it reads the binlog
     manages: bool = False  # it fences and promotes servers
     rewinds: bool = False  # it undoes a former source's errant transactions
+
+
+def pins_keys(settings: SourceSettings) -> bool:
+    """Return whether the nodes trust a server only by its public key."""
+    trusts_otherwise = settings.get_public_key or settings.tls.mode == "verify-identity"
+    return settings.public_key_file is not None or not trusts_otherwise

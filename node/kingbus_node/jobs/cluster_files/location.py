@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from kingbus_node.api.client import AdminClient
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.config.schema import ArchiveReaderConfig
+from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
+
+
+class Deployment(Protocol):
+    """A running cluster whose settings are being changed."""
+
+    @property
+    def files(self) -> ClusterFiles: ...
+
+    def apply(self) -> object:
+        """Put the changes in `files` into effect. Return a true value if that waits for the user."""
 
 
 class ClusterLocation(Protocol):
@@ -19,6 +32,13 @@ class ClusterLocation(Protocol):
 
     def archive_config(self) -> ArchiveReaderConfig | None:
         """Return the settings with which the archive is read, or None if this location has no configuration."""
+
+    def change(
+        self, client: AdminClient, observer: Observer, *, require_all: bool = True
+    ) -> AbstractContextManager[Deployment]:
+        """Lock the settings, and check that a change could reach the nodes: all, with `require_all`. That changes
+        nothing. Also raises AdminError.
+        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,3 +56,10 @@ class ClusterDirectory:
             return load_archive_config(self.node_file)
         files = self.files()
         return load_archive_config(files.home / CONFIGURATION) if files.exists else None
+
+    def change(
+        self, client: AdminClient, observer: Observer, *, require_all: bool = True
+    ) -> AbstractContextManager[Deployment]:
+        from kingbus_node.jobs.cluster_files.apply.rollout import Rollout  # slow to import, and few jobs need it
+
+        return Rollout.open(self.path, client, observer, require_all=require_all)

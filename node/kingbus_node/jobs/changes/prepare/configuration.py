@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, get_args
 
-from kingbus_node.config.schema import SourceSettings, TlsMode
+from kingbus_node.config.schema import TlsMode
 from kingbus_node.dbserver.client.connection import read_password, read_user
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
@@ -27,6 +27,7 @@ from kingbus_node.jobs.cluster_files.files import (
     Document,
     NodeAccount,
     fingerprint,
+    pins_keys,
     read_certificates,
     replicas_account,
 )
@@ -171,12 +172,6 @@ def _account(
     files.add(file, password)
     rewinds = manages and files.config.source.failover.rejoin == "rewind"
     return NodeAccount(user, password, files.shown(file), is_new, reads, manages, rewinds)
-
-
-def pins_keys(settings: SourceSettings) -> bool:
-    """Return whether the nodes trust a server only by its public key."""
-    trusts_otherwise = settings.get_public_key or settings.tls.mode == "verify-identity"
-    return settings.public_key_file is not None or not trusts_otherwise
 
 
 def plan_keys(files: ClusterFiles, keys: Mapping[Address, str], observer: Observer) -> None:

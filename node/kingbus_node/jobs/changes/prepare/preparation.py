@@ -35,7 +35,7 @@ from kingbus_node.jobs.changes.prepare.session_defaults import differing_session
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
 from kingbus_node.jobs.cluster_files import kubernetes
-from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount, pins_keys
 from kingbus_node.util.addresses import Address
 
 _DEFAULT_SERVER_ID: Final = 1
@@ -347,7 +347,7 @@ class _Preparation:
         files = ClusterFiles(self._files.directory)
         self._plan_keys(files, members.keys, reader, None)
         self._write(files, files.write)
-        needs_keys = configuration.pins_keys(files.config.source) and account.is_sent_by_key()
+        needs_keys = pins_keys(files.config.source) and account.is_sent_by_key()
         if needs_keys and self._source.provider is not None:
             self._observer.note(
                 f"Warning: {self._source.provider} can move {self._source.address} to a server with another public "

@@ -6,16 +6,13 @@ import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-import click
-
-from kingbus_node.api.client import COMMAND_TIMEOUT
-from kingbus_node.cli.apply.delivery import Delivery
-from kingbus_node.cli.apply.difference import HostRecord
-from kingbus_node.cli.apply.nodes import DirectoryNode
-from kingbus_node.cli.output import field, items
+from kingbus_node.api.connection import AdminError
 from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.apply.delivery import Delivery
+from kingbus_node.jobs.cluster_files.apply.difference import HostRecord
+from kingbus_node.jobs.cluster_files.apply.nodes import DirectoryNode
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
 from kingbus_node.source.settings import seed
 
@@ -40,7 +37,7 @@ def record_edits(files: ClusterFiles, deliveries: Mapping[str, Delivery]) -> Non
 def store_edits(
     files: ClusterFiles, deliveries: Mapping[str, Delivery], running: Sequence[DirectoryNode], observer: Observer
 ) -> None:
-    """Store the settings of `record_edits` in the cluster, if it has a leader. Raises ClickException."""
+    """Store the settings of `record_edits` in the cluster, if it has a leader. Raises AdminError."""
     changes = {
         key: seed(files.config_of(host)).configured[key]
         for host, delivery in deliveries.items()
@@ -49,7 +46,7 @@ def store_edits(
     if not changes or (node := _leading(running)) is None:
         return
     observer.step(f"Change {', '.join(f'source.{key}' for key in changes)} in the cluster")
-    node.client().send("PUT", "/v1/source", changes, COMMAND_TIMEOUT)
+    node.client().set_source(changes)
     for host in files.hosts:  # also those that this run leaves out
         record = deliveries[host].record if host in deliveries else HostRecord.read(files.directory / host)
         record.unstored = [key for key in record.unstored if key not in changes]
@@ -61,15 +58,15 @@ def report(files: ClusterFiles, running: Sequence[DirectoryNode], observer: Obse
     for note in _overridden_by_hosts(files):
         observer.note(note)
     if node := _leading(running):
-        for sentence in items(field(node.ask_status(), "overruled")):
+        for sentence in node.ask_status().overruled:
             observer.note(f"Not in effect: {sentence}.")
 
 
 def _leading(running: Sequence[DirectoryNode]) -> DirectoryNode | None:
     """Return the leader, or else a node that knows it. A follower may not have the latest change yet."""
     for node in running:
-        with contextlib.suppress(click.ClickException):
-            if leader := field(node.ask_status(), "leader"):
+        with contextlib.suppress(AdminError):
+            if leader := node.ask_status().leader:
                 return next((one for one in running if one.name == leader), node)
     return None
 

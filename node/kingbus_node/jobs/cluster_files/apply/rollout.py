@@ -7,39 +7,37 @@ kill or a host that was down has left.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final, Self
 
-import click
-
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError, RefusedError
-from kingbus_node.cli.apply import ineffective
-from kingbus_node.cli.apply.delivery import Delivery
-from kingbus_node.cli.apply.machine import REPLACED, Machine, MachineError, in_parallel
-from kingbus_node.cli.apply.nodes import (
+from kingbus_node.config.live import needs_restart
+from kingbus_node.config.loader import ConfigError, load
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.jobs.cluster_files import kubernetes, layout
+from kingbus_node.jobs.cluster_files.apply import ineffective
+from kingbus_node.jobs.cluster_files.apply.delivery import Delivery
+from kingbus_node.jobs.cluster_files.apply.machine import REPLACED, Machine, MachineError, in_parallel
+from kingbus_node.jobs.cluster_files.apply.nodes import (
     DirectoryNode,
     check_failover_ends_at_source,
     check_members,
     nodes_of_hosts,
     nodes_without_hosts,
 )
-from kingbus_node.cli.apply.restarts import RollingRestart
-from kingbus_node.cli.config_files import check_files
-from kingbus_node.cli.setup import haproxy, scripts
-from kingbus_node.cli.setup.hosts import is_this_machine
-from kingbus_node.config.live import needs_restart
-from kingbus_node.config.loader import ConfigError, load
-from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.jobs.cluster_files import kubernetes, layout
+from kingbus_node.jobs.cluster_files.apply.restarts import RollingRestart
+from kingbus_node.jobs.cluster_files.check import check_files
 from kingbus_node.jobs.cluster_files.conversion import consolidate
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, TRIAL_DATA, ClusterFiles, locked
+from kingbus_node.jobs.cluster_files.setup import haproxy, scripts
+from kingbus_node.jobs.cluster_files.setup.hosts import is_this_machine
 from kingbus_node.util.rotating import is_companion
+from kingbus_node.util.waiting import polling
 
 _RELOAD_TIMEOUT: Final = 30.0  # the admin API takes a new certificate within five seconds
 _RELOAD_INTERVAL: Final = 0.2
@@ -66,7 +64,7 @@ class UnreachedHostsError(OperationError):
 
 
 class Rollout:
-    """A running cluster and its `files`. Methods raise OperationError, ConfigError, OSError and ClickException."""
+    """A running cluster and its `files`. Methods raise OperationError, ConfigError, OSError and AdminError."""
 
     def __init__(self, files: ClusterFiles, observer: Observer, options: RolloutOptions) -> None:
         self.files, self._observer, self._options = files, observer, options
@@ -245,7 +243,7 @@ class Rollout:
         running = [node for node in self.nodes if self._is_running(node) and node.host not in self.unreached]
         try:
             ineffective.store_edits(self.files, dict(self._deliveries()), running, self._observer)
-        except (click.ClickException, AdminError) as error:
+        except AdminError as error:
             if self._options.edited:
                 raise
             # The earlier edit must not stop a routine command halfway.
@@ -374,18 +372,17 @@ class Rollout:
 
     def _reload_one(self, node: DirectoryNode) -> str:
         """Return why a node did not reload, or "". Raises RefusedError if it refuses its files."""
-        deadline = time.monotonic() + _RELOAD_TIMEOUT
-        while True:
+        problem = ""
+        for _ in polling(_RELOAD_TIMEOUT, _RELOAD_INTERVAL):
             try:
                 node.reload()
-            except (click.ClickException, AdminError) as error:
+            except AdminError as error:
                 if isinstance(error, RefusedError) and error.status != HTTPStatus.UNAUTHORIZED:
                     raise
-                if time.monotonic() >= deadline:
-                    return str(error)
-                time.sleep(_RELOAD_INTERVAL)
+                problem = str(error)
             else:
                 return ""
+        return problem
 
 
 def _inspect_one(delivery: Delivery) -> str:

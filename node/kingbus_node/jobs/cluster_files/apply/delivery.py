@@ -7,7 +7,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.cli.apply.difference import (
+from kingbus_node.cluster.transport.certificates import KEY
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.apply.difference import (
     FileDifference,
     HostRecord,
     appended_versions,
@@ -15,10 +18,7 @@ from kingbus_node.cli.apply.difference import (
     digest,
     settings_of,
 )
-from kingbus_node.cli.apply.machine import Inspection, InstalledFile, Machine
-from kingbus_node.cluster.transport.certificates import KEY
-from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.apply.machine import Inspection, InstalledFile, Machine
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 

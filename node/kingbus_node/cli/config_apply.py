@@ -40,8 +40,8 @@ def apply_config(
     them must restart, it says so and exits with 3.
     """
     with needs_node_extra():
-        from kingbus_node.cli.apply.rollout import Rollout, RolloutOptions
         from kingbus_node.cli.job import provisioning
+        from kingbus_node.jobs.cluster_files.apply.rollout import Rollout, RolloutOptions
     options = RolloutOptions(hosts, start=start, overwrite=overwrite, keep_layout=keep_layout, edited=True)
     with (
         provisioning(directory, dry_run=dry_run) as observer,

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.cli.setup.hosts import SharedSettings
 from kingbus_node.cluster.transport.certificates import CA_CERTIFICATE
 from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, TRIAL_DATA, ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files.setup.hosts import SharedSettings
 from kingbus_node.util.addresses import Address
 
 INSTALL_SCRIPT: Final = "install.sh"

@@ -1,4 +1,4 @@
-"""Lets ``kubectl kingbus candidates`` work on a BinlogCluster instead of a cluster's directory. Needs ``node``.
+"""Lets ``kubectl kingbus candidates`` work on a BinlogCluster instead of a cluster's directory.
 
 The command gets temporary files that say the same as the spec and its Secrets. Its changes go back in one patch, the
 public keys too: the Secrets may be another tool's, and the API server could not refuse an outdated one.
@@ -11,13 +11,12 @@ import contextlib
 import json
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.cli.output import field, items
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files import kubernetes
@@ -28,6 +27,8 @@ from kingbus_node.jobs.cluster_files.files import (
     locked,
     write_private,
 )
+from kingbus_node.jobs.cluster_files.location import ClusterDirectory
+from kingbus_node.util.waiting import wait_until
 
 _SPEC_DIGEST: Final = "kingbus.io/asked"  # the annotation by which the operator says which spec a pod runs
 _TIMEOUT: Final = 600.0  # pods of an earlier release restart one at a time
@@ -52,15 +53,15 @@ class SpecRollout:
     def open(self, directory: Path, client: AdminClient, observer: Observer) -> Iterator[SpecRollout]:
         """Read the BinlogCluster. `directory` may have its manifests, which `apply` then keeps up to date."""
         self._cluster, self._observer = self._get("binlogcluster", self._name), observer
-        spec, serving = self._cluster["spec"], client.get("/v1/serving")
+        spec, serving = self._cluster["spec"], client.serving()
         if spec.get("paused"):
             raise OperationError(f"{self._name} is paused, so no change would reach its pods. Set spec.paused to false")
-        if field(spec, "source", "failover", "mode") in (None, "Off"):
+        if spec["source"].get("failover", {}).get("mode") in (None, "Off"):
             raise OperationError(
                 f"{self._name} has no failover, and so no candidates. To turn it on, run `kubectl kingbus source "
                 f"prepare SOURCE --candidate HOST:PORT -c {self._name}`, and then the commands that it prints"
             )
-        server_ids = field(serving, "source_server_id"), field(serving, "server_id")
+        server_ids = serving.source_server_id, serving.server_id
         with locked(directory), tempfile.TemporaryDirectory(prefix="kubectl-kingbus-") as scratch:
             for name, content in kubernetes.files_of(spec, self._secret, server_ids).items():
                 write_private(Path(scratch, name), content)
@@ -110,24 +111,20 @@ class SpecRollout:
 
     def _await_pods(self) -> None:
         self._observer.step("Wait until the pods have the change")
-        deadline = time.monotonic() + _TIMEOUT
-        while not self._is_in_effect():
-            if time.monotonic() > deadline:
-                raise OperationError(
-                    f"the pods of {self._name} do not have the change yet: `kubectl describe blc {self._name}` says "
-                    "why. Then run this command again"
-                )
-            self._observer.check_interrupt(_POLL_INTERVAL)
+        if not wait_until(self._is_in_effect, _TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
+            raise OperationError(
+                f"the pods of {self._name} do not have the change yet: `kubectl describe blc {self._name}` says "
+                "why. Then run this command again"
+            )
 
     def _is_in_effect(self) -> bool:
         """A pod that is down reads the new file when it starts."""
         status = self._get("binlogcluster", self._name)["status"]
         if status["observedGeneration"] < self._cluster["metadata"]["generation"]:
             return False
-        template = field(self._get("statefulset", self._name), "spec", "template")
-        pods = items(field(self._get("pods", f"--selector={status['selector']}"), "items"))
-        digests = {field(pod, "metadata", "annotations", _SPEC_DIGEST) for pod in pods if _is_ready(pod)}
-        return digests == {field(template, "metadata", "annotations", _SPEC_DIGEST)}
+        template = self._get("statefulset", self._name)["spec"]["template"]
+        pods = self._get("pods", f"--selector={status['selector']}")["items"]
+        return {_spec_digest(pod) for pod in pods if _is_ready(pod)} == {_spec_digest(template)}
 
     def _secret(self, name: str) -> dict[str, bytes]:
         """Return a Secret's values, or none if it does not exist."""
@@ -144,6 +141,26 @@ class SpecRollout:
         return dict(json.loads(done.stdout or "{}"))
 
 
-def _is_ready(pod: object) -> bool:
-    conditions = items(field(pod, "status", "conditions"))
-    return any((field(one, "type"), field(one, "status")) == ("Ready", "True") for one in conditions)
+def _spec_digest(pod: Document) -> object:
+    return pod.get("metadata", {}).get("annotations", {}).get(_SPEC_DIGEST)
+
+
+def _is_ready(pod: Document) -> bool:
+    conditions = pod.get("status", {}).get("conditions", ())
+    return any((one["type"], one["status"]) == ("Ready", "True") for one in conditions)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BinlogCluster(ClusterDirectory):
+    """A cluster on Kubernetes. Its directory has what ``source prepare`` wrote, and changes go to its spec."""
+
+    rollout: SpecRollout
+
+    def change(
+        self,
+        client: AdminClient,
+        observer: Observer,
+        *,
+        require_all: bool = True,  # noqa: ARG002
+    ) -> contextlib.AbstractContextManager[SpecRollout]:
+        return self.rollout.open(self.path, client, observer)  # a pod that is down gets the change when it starts

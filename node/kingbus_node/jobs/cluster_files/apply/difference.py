@@ -10,8 +10,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Self
 
-from kingbus_node.cli.apply.machine import InstalledFile
 from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.apply.machine import InstalledFile
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, write_private
 from kingbus_node.source.settings import KEYS
 from kingbus_node.util.text_files import decode_text

@@ -8,17 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import click
-
 from kingbus_node.admin.status import admin_url
 from kingbus_node.api.client import AdminClient
+from kingbus_node.api.cluster import ConfigStatus, Status
 from kingbus_node.api.connection import AdminError
-from kingbus_node.cli.apply.delivery import Delivery
-from kingbus_node.cli.apply.machine import in_parallel
-from kingbus_node.cli.output import field, items
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.jobs.changes.prepare.configuration import pins_keys
-from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
+from kingbus_node.jobs.cluster_files.apply.delivery import Delivery
+from kingbus_node.jobs.cluster_files.apply.machine import in_parallel
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, pins_keys
 from kingbus_node.util.addresses import Address
 
 
@@ -36,7 +33,7 @@ class DirectoryNode:
     files: ClusterFiles
     cli: AdminClient
     delivery: Delivery | None = None
-    status: object = None
+    status: Status | None = None
     """Its own status, or None if it has not responded."""
     is_old: bool = False
     """Whether it is of a release that cannot reload its configuration."""
@@ -64,57 +61,57 @@ class DirectoryNode:
         named = (self.files.file_of(self.host, path) if path else None for path in (admin.token_file, admin.tls.ca))
         return self.cli.at(url or self.urls[0], *(path if path and path.is_file() else None for path in named))
 
-    def ask_status(self) -> object:
-        """Return the node's own status, and prefer the URL that gave it. Raises ClickException."""
+    def ask_status(self) -> Status:
+        """Return the node's own status, and prefer the URL that gave it. Raises AdminError."""
         failures = []
         for url in list(self.urls):
             try:
-                status = self.client(url).get("/v1/status?local=true")
-            except (click.ClickException, AdminError) as error:
+                status = self.client(url).status(local=True)
+            except AdminError as error:
                 failures.append(error)
             else:
                 self.urls = list(dict.fromkeys((url, *self.urls)))
-                self._note(field(status, "config"))
+                self._note(status.config)
                 return status
-        raise failures[0] if failures else click.ClickException("its admin API listens only on loopback")
+        raise failures[0] if failures else AdminError("its admin API listens only on loopback")
 
     def probe(self) -> None:
         """Find out whether the node runs, and which file it reads."""
-        with contextlib.suppress(click.ClickException):
+        with contextlib.suppress(AdminError):
             self.status = self.ask_status()
 
     def reload(self) -> None:
-        """Make the node read its files, if its release can. Raises ClickException."""
+        """Make the node read its files, if its release can. Raises AdminError."""
         self.status = self.ask_status()
         if not self.is_old:
-            self._note(self.client().send("POST", "/v1/config/reload"))
+            self._note(self.client().reload_config())
 
-    def _note(self, config: object) -> None:
-        self.is_old, self.waiting = config is None, [str(key) for key in items(field(config, "needs_restart"))]
-        self.reads = None if config is None else Path(str(field(config, "path")))
+    def _note(self, config: ConfigStatus | None) -> None:
+        self.is_old, self.waiting = config is None, config.needs_restart if config else ()
+        self.reads = None if config is None else Path(config.path)
 
     @property
     def reads_directory(self) -> bool:
         return self.reads is not None and self.reads.resolve() == self.configuration.resolve()
 
 
-def first_status(clients: Iterable[AdminClient]) -> object:
+def first_status(clients: Iterable[AdminClient]) -> Status | None:
     """Return the first status that knows a leader, or else any, or None if no node responds."""
     found = None
     for client in clients:
-        with contextlib.suppress(click.ClickException):
-            found = client.get("/v1/status")
-            if field(found, "leader") is not None:
+        with contextlib.suppress(AdminError):
+            found = client.status()
+            if found.leader is not None:
                 break
     return found
 
 
 def nodes_without_hosts(files: ClusterFiles, client: AdminClient) -> list[DirectoryNode]:
     """Return the cluster's nodes, which must read the directory's configuration. Raises OperationError."""
-    status = client.get("/v1/status?local=true")
-    urls = {str(field(member, "name")): field(member, "admin") for member in items(field(status, "members"))}
-    urls[str(field(status, "node"))] = client.url
-    nodes = [DirectoryNode(name, "", [str(url)] if url else [], files, client) for name, url in urls.items()]
+    status = client.status(local=True)
+    urls = {member.name: member.admin for member in status.members}
+    urls[status.node] = client.url
+    nodes = [DirectoryNode(name, "", [url] if url else [], files, client) for name, url in urls.items()]
     in_parallel(DirectoryNode.probe, nodes)
     for node in nodes:
         if node.reads is not None and not node.reads_directory:
@@ -124,7 +121,7 @@ def nodes_without_hosts(files: ClusterFiles, client: AdminClient) -> list[Direct
             )
         # A node that cannot tell must at least be on this machine, and have this directory's source.
         if node.reads is None and node.status is not None:
-            source = field(node.status, "source", "endpoint")
+            source = node.status.source.endpoint
             is_here = Address(urlsplit(node.urls[0]).hostname or "", 0).is_loopback
             if not is_here or source not in (None, *map(str, files.config.source.servers)):
                 raise OperationError(
@@ -140,24 +137,25 @@ def nodes_of_hosts(files: ClusterFiles, client: AdminClient) -> tuple[list[Direc
     """
     nodes = []
     status = first_status([client])
-    published = {field(member, "address"): field(member, "admin") for member in items(field(status, "members"))}
+    published = {member.address: member.admin for member in status.members} if status else {}
     addresses = set()
     for host in files.hosts:
         config = files.config_of(host)
         addresses.add(address := str(config.raft.advertise or config.raft.listen))
         # Until its restart, a node has the address that it has published.
         urls = dict.fromkeys(url for url in (admin_url(config, config.admin.listen), published.get(address)) if url)
-        nodes.append(DirectoryNode(config.node.name, host, list(map(str, urls)), files, client))
+        nodes.append(DirectoryNode(config.node.name, host, list(urls), files, client))
     in_parallel(DirectoryNode.probe, nodes)
-    clusters = {field(node.status, "cluster_id") for node in nodes} - {None, ""}
-    if not (theirs := field(status, "cluster_id")):
-        status = next((node.status for node in nodes if field(node.status, "leader")), None)
-    elif theirs not in clusters and (clusters or not addresses & published.keys()):
+    statuses = [node.status for node in nodes if node.status is not None]
+    clusters = {one.cluster_id for one in statuses} - {""}
+    if status is None or not status.cluster_id:
+        status = next((one for one in statuses if one.leader), None)
+    elif status.cluster_id not in clusters and (clusters or not addresses & published.keys()):
         raise OperationError(
             f"{client.url} belongs to another cluster than the hosts in {files.directory}. Run "
             f"`. {files.directory / 'env'}`, or name that cluster's directory with --to"
         )
-    return nodes, [str(field(member, "name")) for member in items(field(status, "members"))]
+    return nodes, [member.name for member in status.members] if status else []
 
 
 def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released_script: bool) -> None:
@@ -165,10 +163,10 @@ def check_failover_ends_at_source(nodes: Sequence[DirectoryNode], *, is_released
     that trusts servers by address would no longer log in to it. The scripts of earlier releases did not ask for that
     edit, so they are refused only in that case.
     """
-    leader = next((node for node in nodes if field(node.status, "leader") == node.name), None)
-    if leader is None or field(leader.status, "failover") in (None, "off"):
+    leader = next((node.status for node in nodes if node.status and node.status.leader == node.name), None)
+    if leader is None or leader.failover == "off":
         return
-    source = str(field(leader.status, "source", "endpoint") or "")
+    source = leader.source.endpoint or ""
     for node in nodes if source else ():
         settings = node.files.config_of(node.host).source
         is_missing = settings.failover.mode == "off" and source not in map(str, settings.endpoints)

@@ -15,7 +15,7 @@ from kingbus_node.cli.prepare import DIRECTORY
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 if TYPE_CHECKING:
-    from kingbus_node.cli.setup.hosts import SharedSettings
+    from kingbus_node.jobs.cluster_files.setup.hosts import SharedSettings
 
 
 @click.command()
@@ -70,9 +70,6 @@ def setup(
     added to that cluster. If the HOSTs already have files there, the script only runs `kingbus config apply --start`.
     """
     with needs_node_extra():
-        from kingbus_node.cli.setup import haproxy
-        from kingbus_node.cli.setup import hosts as parts
-        from kingbus_node.cli.setup.scripts import INSTALL_SCRIPT, Scripts
         from kingbus_node.cluster.transport.certificates import CertificatesError
         from kingbus_node.config.loader import ConfigError
         from kingbus_node.dbserver.dba.errors import OperationError
@@ -86,6 +83,9 @@ def setup(
             known_hosts,
             locked,
         )
+        from kingbus_node.jobs.cluster_files.setup import haproxy
+        from kingbus_node.jobs.cluster_files.setup import hosts as parts
+        from kingbus_node.jobs.cluster_files.setup.scripts import INSTALL_SCRIPT, Scripts
     known = known_hosts(directory)
     is_prepared = not known and (directory / CONFIGURATION).exists()
     if is_prepared and (source or user or password_file):
@@ -164,9 +164,10 @@ def setup(
 
 def _take_prepared(directory: Path, port: int, *, has_remote: bool) -> SharedSettings:
     """Return the settings from ``source prepare``, if they work. `has_remote`: some nodes are on other machines."""
-    from kingbus_node.cli.setup import hosts as parts
+    from kingbus_node.jobs.changes.setup import take_prepared
+    from kingbus_node.jobs.cluster_files.setup import hosts as parts
 
-    version, shared = parts.take_prepared(directory, port)
+    version, shared = take_prepared(directory, port)
     if shared.source_is_loopback and has_remote:
         raise parts.SetupError(
             f"{directory}/kingbus.yaml names a server by a loopback address, which other hosts cannot reach"
@@ -179,8 +180,9 @@ def _prompt_for_source(
     source: str | None, user: str | None, password_file: Path | None, port: int, *, has_remote: bool
 ) -> SharedSettings:
     """Prompt for the missing source settings until they work. `has_remote`: some nodes are on other machines."""
-    from kingbus_node.cli.setup import hosts as parts
     from kingbus_node.dbserver.errors import ServerError
+    from kingbus_node.jobs.changes.setup import probe_source
+    from kingbus_node.jobs.cluster_files.setup import hosts as parts
 
     address, account = source, user
     for retries in (2, 1, 0):
@@ -196,7 +198,7 @@ def _prompt_for_source(
                 file = password_file or Path(private) / "password"
                 if password_file is None:
                     file.write_text(click.prompt("Password", hide_input=True), encoding="utf-8")
-                version, shared = parts.probe_source(endpoint, account, file, port)
+                version, shared = probe_source(endpoint, account, file, port)
             click.echo(printable(f"Kingbus can replicate from {endpoint}. It is {version}."))
             return shared
         except (parts.SetupError, ServerError, ValueError) as error:

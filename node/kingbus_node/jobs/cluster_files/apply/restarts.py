@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-import click
-
-from kingbus_node.api.client import COMMAND_TIMEOUT
+from kingbus_node.api.cluster import Status
 from kingbus_node.api.connection import AdminError
-from kingbus_node.cli.apply.machine import UNDO
-from kingbus_node.cli.apply.nodes import DirectoryNode, first_status
-from kingbus_node.cli.output import field, items, number
-from kingbus_node.cli.wait import leader_obstacle, node_obstacles
+from kingbus_node.api.obstacles import leader_obstacle, node_obstacles
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.jobs.cluster_files.apply.machine import UNDO
+from kingbus_node.jobs.cluster_files.apply.nodes import DirectoryNode, first_status
+from kingbus_node.util.waiting import polling
 
 _TIMEOUT: Final = 300.0
 _SOURCE_TIMEOUT: Final = 30.0
@@ -24,14 +21,10 @@ _INTERVAL: Final = 0.2
 _AGAIN: Final = "The new files are installed. Run `kingbus config apply` again"
 
 
-def voters(status: object, *, or_joining: bool = False) -> set[str]:
+def voters(status: Status | None, *, or_joining: bool = False) -> set[str]:
     """Return the names of the members that vote, and with `or_joining` of those that will once they have caught up."""
-    members = items(field(status, "members"))
-    return {
-        str(field(one, "name"))
-        for one in members
-        if (or_joining if field(one, "joining") else field(one, "role") != "learner")
-    }
+    members = status.members if status else ()
+    return {one.name for one in members if (or_joining if one.joining else one.role != "learner")}
 
 
 def keeps_quorum(all_voters: Collection[str], name: str, absent: Collection[str]) -> bool:
@@ -40,11 +33,11 @@ def keeps_quorum(all_voters: Collection[str], name: str, absent: Collection[str]
     return name not in all_voters or len(all_voters) == 1 or 2 * len(left) > len(all_voters)
 
 
-def restart_rank(status: object, name: str) -> tuple[bool, bool]:
+def restart_rank(status: Status | None, name: str) -> tuple[bool, bool]:
     """Return a node's place in the order of restarts. One that is out of contact comes first: the quorum does not miss
     it, and needs it back before another can go. The leader comes last.
     """
-    return name not in node_obstacles(status, 0), name == field(status, "leader")
+    return (True, False) if status is None else (name not in node_obstacles(status, 0), name == status.leader)
 
 
 class RollingRestart:
@@ -52,7 +45,7 @@ class RollingRestart:
 
     def __init__(self, nodes: Sequence[DirectoryNode], down: Collection[str], observer: Observer) -> None:
         self._nodes, self._down, self._observer = nodes, down, observer
-        self._status: object = None
+        self._status: Status | None = None
         self._committed: int | None = None
 
     def run(self, reasons: dict[str, str]) -> None:
@@ -84,11 +77,11 @@ class RollingRestart:
                 "the change, run `systemctl restart kingbus` there"
             )
         self._observer.check_interrupt()
-        if is_needed and node.name == field(self._status, "leader"):
+        if is_needed and self._status and node.name == self._status.leader:
             self._observer.step(f"Transfer leadership away from {node.label}")
             try:
-                node.client().send("POST", "/v1/leader/transfer", {"to": None}, COMMAND_TIMEOUT)
-            except (click.ClickException, AdminError) as error:
+                node.client().transfer_leadership()
+            except AdminError as error:
                 self._observer.note(f"{error}. The node tries again when it stops.")
         self._observer.step(f"Restart {node.label} {reason}")
         node.delivery.machine.restart()
@@ -101,16 +94,17 @@ class RollingRestart:
 
     def _wait(self, find_obstacle: Callable[[], str], seconds: float) -> str:
         """Wait until there is no obstacle, and return the last one."""
-        deadline, self._committed = time.monotonic() + seconds, None
-        while True:
+        obstacle, self._committed = "", None
+        for _ in polling(seconds, _INTERVAL, self._observer.check_interrupt):
             self._observe()
-            if not (obstacle := find_obstacle()) or time.monotonic() >= deadline:
-                return obstacle
-            self._observer.check_interrupt(_INTERVAL)
+            if not (obstacle := find_obstacle()):
+                break
+        return obstacle
 
     def _lagging(self) -> dict[str, str]:
+        assert self._status is not None  # it has a leader
         if self._committed is None:  # a fixed target, because under load the followers always trail the newest commit
-            self._committed = number(field(self._status, "commit_index"))
+            self._committed = self._status.commit_index
         return node_obstacles(self._status, self._committed)
 
     def _quorum_obstacle(self, name: str) -> str:
@@ -118,9 +112,9 @@ class RollingRestart:
             return obstacle
         lagging = self._lagging()
         for node in (node for node in self._nodes if node.name not in (name, *lagging, *self._down)):
-            with contextlib.suppress(click.ClickException):  # the leader may not know yet that its disk is new
+            with contextlib.suppress(AdminError):  # the leader may not know yet that its disk is new
                 own = node.ask_status()
-                if field(own, "role") == "learner" or number(field(own, "commit_index")) < number(self._committed):
+                if own.role == "learner" or own.commit_index < (self._committed or 0):
                     lagging[node.name] = f"{node.name} is catching up"
         if keeps_quorum(voters(self._status), name, lagging):
             return ""
@@ -129,9 +123,9 @@ class RollingRestart:
     def _return_obstacle(self, node: DirectoryNode, *, is_member: bool) -> str:
         try:
             node.status = node.ask_status()
-        except (click.ClickException, AdminError) as error:
+        except AdminError as error:
             return str(error)
         return (leader_obstacle(self._status) or self._lagging().get(node.name, "")) if is_member else ""
 
     def _is_connected(self) -> bool:
-        return field(self._status, "source", "state") == "connected"
+        return self._status is not None and self._status.source.state == "connected"

@@ -21,25 +21,17 @@ from pathlib import Path
 from kingbus_node.cluster.transport import certificates
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.dbserver.errors import Refused
-from kingbus_node.jobs.changes.prepare import check
 from kingbus_node.jobs.cluster_files.conversion import own_certificates
 from kingbus_node.jobs.cluster_files.files import (
     CONFIGURATION,
-    PUBLIC_KEYS,
-    SOURCE_PASSWORD,
     ClusterFiles,
     Document,
     create_private_directory,
     known_hosts,
-    read_configuration,
-    replicas_account,
     write_private,
 )
 from kingbus_node.jobs.cluster_files.layout import CERTIFICATES, PEER, UNIT
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
-from kingbus_node.source.checks import SourceInfo
-from kingbus_node.util import text_files
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
 
 
@@ -67,51 +59,13 @@ class SharedSettings:
         return any(server.is_loopback for server in self.source.servers)
 
 
-def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, SharedSettings]:
-    """Check that a cluster can replicate from `endpoint`. Return the server's description and the shared settings.
-
-    The server's public key is trusted on first use, as `mysql` does, and is pinned from then on. Raises ServerError.
-    """
-    settings = SourceSettings(endpoints=(endpoint,), user=user, password_file=password, get_public_key=True)
-    with check.log_in(endpoint, settings) as connection:
-        try:
-            reading, serving = check.cluster_server_ids(check.used_server_ids(connection))
-            info = check.check_source(connection, settings.model_copy(update={"server_id": reading}))
-            key = check.public_key(connection)
-        except Refused as error:
-            if error.code is None:
-                raise
-            grant = f"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {user}"
-            raise SetupError(f"{error}. Run on the source: {grant}") from error
-    source = {"endpoints": [str(endpoint)], "user": user, "password_file": SOURCE_PASSWORD, "server_id": reading}
-    written = {SOURCE_PASSWORD: text_files.read_password(password), **replicas_account()}
-    if key:
-        source["public_key_file"] = PUBLIC_KEYS
-        written[PUBLIC_KEYS] = key.encode()
-    return _describe(info), _for_hosts(port, {"serve": {"server_id": serving}, "source": source}, written)
-
-
-def take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
-    """Like `probe_source`, for the files that ``source prepare`` has written. Also raises ConfigError."""
-    document, config = read_configuration(directory)
-    with check.log_in(config.source.endpoints[0], config.source) as connection:
-        info = check.check_source(connection, config.source)
-    prepared = ClusterFiles(directory)
-    written = {name: (directory / name).read_bytes() for name in prepared.named("")}  # it may hold other things
-    return _describe(info), _for_hosts(port, _shared_sections(document), written)
-
-
-def _shared_sections(document: Document) -> Document:
+def shared_sections(document: Document) -> Document:
     for section in ("admin", "serve"):  # each node has its own
         (document.get(section) or {}).pop("advertise", None)
     return {section: values or {} for section, values in document.items()}
 
 
-def _describe(info: SourceInfo) -> str:
-    return "; ".join((f"{info.flavor} {info.dialect.version_text}", *info.warnings))
-
-
-def _for_hosts(port: int, settings: Mapping[str, Mapping[str, object]], written: Mapping[str, bytes]) -> SharedSettings:
+def for_hosts(port: int, settings: Mapping[str, Mapping[str, object]], written: Mapping[str, bytes]) -> SharedSettings:
     """Return the settings and files of a node, with what it needs to be installed on a host."""
     installed: dict[str, Mapping[str, object]] = {
         "node": {"data_dir": "/var/lib/kingbus"},
@@ -120,7 +74,7 @@ def _for_hosts(port: int, settings: Mapping[str, Mapping[str, object]], written:
         "admin": {"token_file": "token", "tls": _tls(certificates.SERVER_CERTIFICATE, certificates.SERVER_KEY)},
     }
     merged = {name: {**settings.get(name, {}), **installed.get(name, {})} for name in (*installed, *settings)}
-    unit = files("kingbus_node.cli.setup").joinpath(UNIT).read_bytes()
+    unit = files("kingbus_node.jobs.cluster_files.setup").joinpath(UNIT).read_bytes()
     return SharedSettings(port, merged, {"token": secrets.token_urlsafe(24).encode(), **written, UNIT: unit})
 
 
@@ -205,7 +159,7 @@ def read_shared(cluster: ClusterFiles) -> SharedSettings:
     config = cluster.config_of(host)
     own = {PEER, *own_certificates(cluster)}
     written = {name: data for name, data in cluster.contents(host).items() if not own & {name, Path(name).parts[0]}}
-    settings = _shared_sections(copy.deepcopy(cluster.document(host)))
+    settings = shared_sections(copy.deepcopy(cluster.document(host)))
     raft_port = RAFT_PORT if config.raft.listen is None else config.raft.listen.port
     return SharedSettings(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
 
