@@ -201,6 +201,7 @@ def join_by_copying_the_log(mixed: MixedCluster, leader: VersionedNode, follower
 
     joiner = mixed.start_outsider(follower.version)
     try:
+        assert call(joiner, "GET", "/v1/status")["leader"] is None
         call(follower, "POST", "/v1/members", {"address": joiner.raft_address})
         wait_until(joiner.is_ready, TIMEOUT, f"{joiner!r} to be ready", found=joiner.log_tail)
         wait_until(lambda: _roles(leader).get(joiner.name) == "follower", TIMEOUT, f"{joiner!r} to become a voter")

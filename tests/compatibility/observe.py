@@ -15,19 +15,36 @@ from typing import Any
 from support.servers.nodes import NodeProcess
 from support.servers.raw import NotServedError, fetch_files
 
+from kingbus_node.api.binlogs import PurgeResult
+from kingbus_node.api.cluster import Member, Status
+from kingbus_node.api.failover import Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.source import SourceDetails
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.util.typed_json import decode
 
 MYSQL = "mysql-9.7"
 TIMEOUT = 90.0
 """Seconds to wait for any condition."""
+_RESPONSES = {
+    "/v1/binlogs/purge": PurgeResult,
+    "/v1/members": Sequence[Member],
+    "/v1/source": SourceDetails,
+    "/v1/source/primary": Primary,
+    "/v1/source/promote": PromotionResult,
+    "/v1/source/rejoin/check": RejoinCheck,
+    "/v1/source/switch": SourceDetails,
+    "/v1/status": Status,
+}
 
 
 def call(node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, Any]:
     """Send an admin request that must succeed. Return the response if it is a JSON object, else an empty one."""
     status, response = node.request(method, path, body)
     assert status in (200, 204), f"{method} {path} on {node!r}: {status} {response}"
+    if kind := _RESPONSES.get(path.partition("?")[0]):
+        decode(kind, response)  # the client's types must fit every release
     return response if isinstance(response, dict) else {}
 
 

@@ -44,11 +44,26 @@ def test_other_version_completes_the_quorum_and_serves_same_bytes(mixed: MixedCl
     mixed.make_leader(leader)
     with paused([node for node in mixed.nodes if node not in (leader, follower)]):
         mixed.write()
-    for node, condition in ((follower, "nodes"), (leader, "source")):
-        admin = ["--admin", f"http://127.0.0.1:{node.admin_port}", "--token-file", str(node.directory / "token")]
-        waited = CliRunner().invoke(main, ["wait", condition, "--timeout", str(TIMEOUT), *admin])
-        assert waited.exit_code == 0, waited.output
+    run_command(follower, f"wait nodes --timeout {TIMEOUT}")
+    run_command(leader, f"wait source --timeout {TIMEOUT}")
     mixed.check_replication()
+    check_plain_commands(leader, follower)
+
+
+def run_command(node: VersionedNode, command: str) -> None:
+    admin = ["--admin", f"http://127.0.0.1:{node.admin_port}", "--token-file", str(node.directory / "token")]
+    done = CliRunner().invoke(main, [*command.split(), *admin], catch_exceptions=False)
+    assert done.exit_code == 0, f"{command} on {node!r}: {done.output}"
+
+
+def check_plain_commands(*nodes: VersionedNode) -> None:
+    """Run the commands that change nothing. A node merges its peers' JSON into its own, whatever their release."""
+    for node in nodes:
+        for command in (
+            "status", "members list", "leader show", "gtid executed", "source show", "source primary",
+            "archive status", "replicas list --all", "binlogs list", "binlogs find --time 1h",
+        ):  # fmt: skip
+            run_command(node, command)
 
 
 @pytest.mark.long(but="531b651")
@@ -60,6 +75,7 @@ def test_earlier_release_leads_after_a_switchover_by_the_new_version(pool: Pool,
     switchover(mixed, new, old)
     mixed.make_leader(old)
     mixed.check_replication()
+    check_plain_commands(old, new)
 
 
 def test_source_variables_survive_an_old_leader(mixed: MixedCluster) -> None:

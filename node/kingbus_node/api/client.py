@@ -31,7 +31,7 @@ class AdminClient(AdminConnection):
 
     def _typed(self, kind: type[_T], response: object) -> _T:
         try:
-            return cast("_T", decode(kind, response))
+            return cast("_T", decode(kind, response, new_names=True))
         except TypeError as error:
             raise AdminError(f"{self.url} sent an unexpected response ({error}): is this a Kingbus node?") from error
 

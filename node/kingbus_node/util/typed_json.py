@@ -14,41 +14,56 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from enum import StrEnum
-from functools import cache
+from functools import cache, partial
 from types import UnionType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 
 _hints = cache(get_type_hints)
 
 
-def decode(kind: Any, value: Any) -> Any:  # noqa: ANN401
-    """Return a JSON value as an instance of `kind`. Sequences become tuples. Raises TypeError if it does not fit."""
-    origin, args = get_origin(kind), get_args(kind)
+def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: ANN401
+    """Return a JSON value as an instance of `kind`. Sequences become tuples. Raises TypeError if it does not fit.
+
+    With `new_names`, a Literal or an enum also takes a string that only a later release knows.
+    """
+    if type(value) is kind or (kind is float and type(value) is int):
+        return value
+    origin, args, inner = get_origin(kind), get_args(kind), partial(decode, new_names=new_names)
+    is_new_name = new_names and isinstance(value, str)
     if origin in (Union, UnionType):
         for option in args:
             try:
-                return decode(option, value)
+                return inner(option, value)
             except TypeError:
                 continue
     elif origin is Sequence and isinstance(value, list):
-        return tuple(decode(args[0], item) for item in value)
+        return tuple(inner(args[0], item) for item in value)
     elif origin is Mapping and isinstance(value, dict):
-        return {key: decode(args[1], item) for key, item in value.items()}
+        return {key: inner(args[1], item) for key, item in value.items()}
     elif hasattr(kind, "_fields") and isinstance(value, list):
-        return kind(*map(decode, _hints(kind).values(), value))
+        return kind(*map(inner, _hints(kind).values(), value))
     elif isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
         rest, found = dict(value), dict[str, object]()
         for field in fields(kind):
             if field.metadata.get("rest"):
                 found[field.name] = rest
             elif (key := field.metadata.get("key", field.name)) in rest:
-                found[field.name] = decode(_hints(kind)[field.name], rest.pop(key))
+                found[field.name] = inner(_hints(kind)[field.name], rest.pop(key))
         return kind(**found)
-    elif isinstance(kind, type) and issubclass(kind, StrEnum) and value in [*kind]:
-        return kind(value)
-    elif value in args if origin is Literal else type(value) is kind or (kind is float and type(value) is int):
+    elif isinstance(kind, type) and issubclass(kind, StrEnum) and (is_new_name or value in [*kind]):
+        return _member(kind, value)
+    elif origin is Literal and (is_new_name or value in args):
         return value
     raise TypeError(f"expected {kind}, found {type(value).__name__}")
+
+
+def _member(kind: type[StrEnum], value: str) -> StrEnum:
+    """Return the member with that value, or else a new instance that equals no member."""
+    if value in [*kind]:
+        return kind(value)
+    member = str.__new__(kind, value)
+    member._name_, member._value_ = value.upper(), value
+    return member
 
 
 def encode(value: object) -> Any:  # noqa: ANN401
