@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.collations import codec_of
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType
+from kingbus_node.binlog.statement_kind import DEFINING, TABLES, read_kind
 from kingbus_node.binlog.statements import DATABASES, QUERY_HEADER, TIME_ZONE, status_variables
 from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
@@ -31,12 +32,7 @@ _CHANGE_NO_TABLE: Final = frozenset(
     ["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA", "GRANT", "REVOKE", "FLUSH", "INSTALL", "UNINSTALL"]
 )
 _MODIFIERS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "IGNORE")
-_TABLES: Final = ("TABLE", "TABLES", "VIEW", "SEQUENCE")
 _DATABASE_OPTIONS: Final = ("DEFAULT", "CHARACTER", "CHAR", "CHARSET", "COLLATE", "ENCRYPTION", "READ", "COMMENT")
-_OTHER_OBJECTS: Final = (
-    "USER", "ROLE", "PROCEDURE", "FUNCTION", "PACKAGE", "EVENT", "SERVER", "TABLESPACE", "LOGFILE", "INSTANCE",
-    "RESOURCE", "REFERENCE", "LIBRARY",
-)  # fmt: skip
 
 
 class Statement(NamedTuple):
@@ -118,8 +114,8 @@ class ChangeParser(Tokens):
         self.temporary = self.if_exists = self.replaces = False
 
     def changes(self) -> list[TableChange]:
-        verb = self.verb = self.advance()
-        match verb:
+        self.verb, self.kind, self.replaces, self.temporary = read_kind(self)
+        match verb := self.verb:
             case "INSERT" | "REPLACE":
                 self.skip(*_MODIFIERS, "INTO")
                 table = self.name()
@@ -137,30 +133,22 @@ class ChangeParser(Tokens):
                 return [TableChange(table, (_UPDATE,)) for table in self._joined_tables("SET")]
             case "DELETE":
                 return [TableChange(table, (_DELETE,)) for table in self._deleted_tables()]
-            case "WITH":
-                self.find("UPDATE", "DELETE", "SELECT", consume=False)
-                return self.changes()
-            case "SET":  # MariaDB's SET STATEMENT … FOR; the others set passwords and roles
-                return self.changes() if self.skip("STATEMENT") and self.find("FOR") else []
-            case "CREATE" | "ALTER" | "DROP" | "RENAME":
+            case _ if verb in DEFINING:
                 return self._definition(verb)
             case "TRUNCATE":
                 self.skip("TABLE")
                 return [TableChange(self.name(), (_DDL,))]
             case "OPTIMIZE" | "REPAIR" | "ANALYZE":
-                if self.find(*_TABLES, "UPDATE", "DELETE", "INSERT", "REPLACE", consume=False) not in _TABLES:
+                if self.find(*TABLES, "UPDATE", "DELETE", "INSERT", "REPLACE", consume=False) not in TABLES:
                     return self.changes()  # MariaDB's ANALYZE executes the statement
                 self.advance()
                 return [TableChange(table, (_DDL,)) for table in self.names()]
-            case _ if not verb or verb in _CHANGE_NO_TABLE:
+            case _ if verb in ("", "SET") or verb in _CHANGE_NO_TABLE:  # the logged SETs are of passwords and roles
                 return []
         raise NotUnderstoodError  # such as the SELECT that the server logs for a stored function that changes data
 
     def _definition(self, verb: str) -> list[TableChange]:
-        self.replaces = self.skip("OR", "REPLACE")
-        self.temporary = self.skip("TEMPORARY")
-        kind = self.kind = self.find(*_TABLES, "DATABASE", "SCHEMA", "INDEX", "TRIGGER", *_OTHER_OBJECTS)
-        if not kind:
+        if not (kind := self.kind):
             raise NotUnderstoodError
         self.if_exists = self.skip("IF") and self.skip("NOT", "EXISTS")
         tables: list[TableName] = []
@@ -171,13 +159,13 @@ class ChangeParser(Tokens):
         elif kind in ("INDEX", "TRIGGER"):
             self.subject = self.name() if kind == "TRIGGER" else ANY_TABLE
             tables = [self.name(self.subject.database)] if self.find("ON") else []
-        elif kind in _TABLES and verb == "RENAME":
+        elif kind in TABLES and verb == "RENAME":
             tables = [self.name()]
             while self.find("TO", ","):
                 tables.append(self.name())
-        elif kind in _TABLES and verb == "DROP":
+        elif kind in TABLES and verb == "DROP":
             tables = self.names()
-        elif kind in _TABLES:
+        elif kind in TABLES:
             tables = [self.name()]
             if kind == "TABLE" and verb == "ALTER":
                 tables += self._other_altered_tables()

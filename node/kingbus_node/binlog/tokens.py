@@ -2,38 +2,17 @@
 
 from __future__ import annotations
 
-import functools
-import re
 from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
+from kingbus_node.util.sql_syntax import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, token_pattern, unquote
 
-_ANSI_QUOTES: Final = 1 << 2
-_NO_BACKSLASH_ESCAPES: Final = 1 << 20
+_VARIABLE: Final = r"(?P<variable> @[\w$.%-]*+ )"  # or the host of an account
+_NAMES: Final = ("word", "name", "double")
 
 
 class NotUnderstoodError(Exception):
     """A statement whose tables cannot be told from its text."""
-
-
-@functools.cache
-def _token_pattern(sql_mode: int) -> re.Pattern[str]:
-    def quoted(quote: str, *, escapes: bool) -> str:
-        plain = rf"[^{quote}\\]++|\\." if escapes else f"[^{quote}]++"
-        return f"{quote}(?:{plain}|{quote}{quote})*+{quote}"
-
-    escapes = not sql_mode & _NO_BACKSLASH_ESCAPES
-    double = quoted('"', escapes=escapes and not sql_mode & _ANSI_QUOTES)
-    return re.compile(
-        rf"""
-        (?: \s++ | \#[^\n]*+ | --(?=[\x00-\x20]|\Z)[^\n]*+ | /\*M?!\d*+ | /\*.*?\*/ | \*/(?!\*) )*+
-        (?: (?P<word> [\w$\x80-\U0010ffff]++ )
-          | (?P<quoted> {quoted("`", escapes=False)} | {double} )
-          | (?P<other> {quoted("'", escapes=escapes)} | @[\w$.%-]*+ | . )
-          | (?P<end> \Z ) )
-        """,
-        re.VERBOSE | re.DOTALL | re.ASCII,
-    )
 
 
 class Tokens:
@@ -45,14 +24,15 @@ class Tokens:
         self._text = text
         self._database = database
         self._truncated = truncated
-        self._pattern = _token_pattern(sql_mode & (_ANSI_QUOTES | _NO_BACKSLASH_ESCAPES))
+        escapes = not sql_mode & NO_BACKSLASH_ESCAPES
+        self._pattern = token_pattern(escapes=escapes, ansi_quotes=bool(sql_mode & ANSI_QUOTES), own=_VARIABLE)
         self._end = 0  # of the current token
         self._group = self._raw = ""
         self.advance()
 
     @property
     def at_name(self) -> bool:
-        return self._group in ("word", "quoted") or self.token == "."
+        return self._group in _NAMES or self.token == "."
 
     @property
     def text_so_far(self) -> str:
@@ -77,16 +57,16 @@ class Tokens:
         return TableName(database or self._database, first)
 
     def identifier(self) -> str:
-        group, raw = self._group, self._raw
-        if group not in ("word", "quoted"):
+        raw = self._raw
+        if self._group not in _NAMES:
             raise NotUnderstoodError
         self.advance()
-        return raw if group == "word" else raw[1:-1].replace(raw[0] * 2, raw[0])
+        return unquote(raw)
 
     def identifier_or_string(self) -> str:
         """Read a name that may also be written as a string, such as a user's."""
         if self.token.startswith("'"):
-            return self.advance()[1:-1].replace("''", "'")
+            return unquote(self.advance())
         return self.identifier()
 
     def advance(self) -> str:

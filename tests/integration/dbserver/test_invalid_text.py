@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.facts.sessions import read_sessions
+from kingbus_node.dbserver.facts.sessions import read_sessions, read_statement_kinds
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.addresses import Address
 
@@ -34,3 +34,4 @@ def test_sessions_are_read_while_statements_are_not_valid_utf8(pool, release):
             clients.submit(wait_for_lock, literal)
         wait_until(lambda: len(waiting()) == 2, 60, "both statements to wait")
         assert any("\N{REPLACEMENT CHARACTER}" in statement for statement in waiting())
+        assert [kind.verb for kind in read_statement_kinds(connection).values()] == ["SELECT"] * 3

@@ -33,6 +33,7 @@ def judged(*texts, tables=SHOP, ignore_case=False, **fields):
     "texts",
     [
         (OF_CARDS, ON_V),
+        ("CREATE VIEW v AS SELECT COUNT(*/* it's */) FROM cards /* that's all */",),
         (OF_CARDS, ON_V, "CREATE VIEW crm.x AS SELECT (SELECT 1 FROM shop.w)"),
         (OF_CARDS, "CREATE TABLE IF NOT EXISTS v (a INT)", ON_V),
         (OF_CARDS, "RENAME TABLE v TO x"),

@@ -10,7 +10,6 @@ from kingbus_node.dbserver.facts.access import Access, AccessMode
 from kingbus_node.dbserver.facts.grants import Grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, parse_gtid_owned
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
-from kingbus_node.dbserver.facts.sessions import ServerSession
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.managed.blockers import long_writes
 from kingbus_node.dbserver.managed.requirements import promotion_blockers
@@ -70,16 +69,52 @@ def test_a_mariadb_without_slave_monitor_is_refused_by_its_version(version, refu
     assert list(reasons) == ([f"runs MariaDB {version}: expected 10.5.9 or newer"] if refused else [])
 
 
+class Processes:
+    """A server with these sessions, each an id, a user, an age and a statement."""
+
+    def __init__(self, *sessions):
+        self.sessions, self.queries = sessions, []
+
+    def table(self, sql):
+        self.queries.append(sql)
+        if sql != "SHOW PROCESSLIST":
+            return [{"ID": number, "statement": text} for number, _, _, text in self.sessions]
+        return [
+            {"Id": number, "User": user, "Host": "h:1", "Command": "Query", "Time": age, "State": ""}
+            | {"Info": text and text[:100]}
+            for number, user, age, text in self.sessions
+        ]
+
+
 def test_long_writes_are_named_oldest_first_and_without_their_text():
-    sessions = [
-        ("1", "app", "90", "SELECT SLEEP(100)"),
+    server = Processes(
+        ("1", "app", "90", "SELECT SLEEP(100)" + ", 1" * 50),
         ("2", "app", "1", "INSERT INTO t VALUES (1)"),
         ("3", "system user", "50", "UPDATE t SET v = 1"),
         ("4", "dba", "7", "/* by hand */\n alter user x identified by 'secret'"),
         ("5", "app", "40", "UPDATE t SET v = 2"),
         ("6", "app", "300", None),
-    ]
-    rows = [ServerSession(int(id_), user, "h:1", "Query", int(age), "", sql or "") for id_, user, age, sql in sessions]
-    assert long_writes(rows, 2) == (
+        ("7", "app", "60", "WITH old AS (SELECT 1) SELECT * FROM old FOR UPDATE"),
+    )
+    assert long_writes(server, 2) == (
         "session 5 (app@h:1), UPDATE running for 40 s and session 4 (dba@h:1), ALTER running for 7 s"
     )
+    assert server.queries == ["SHOW PROCESSLIST"]
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        "-- nightly job\n",
+        "# nightly job\n",
+        "/*!50000 ",
+        "WITH old AS (SELECT id FROM t) ",
+        "SET STATEMENT max_statement_time = 0 FOR ",
+        f"/* {'longer than SHOW PROCESSLIST shows ' * 5} */ ",
+        f"WITH old AS (SELECT {'id, ' * 50} id FROM t) ",
+        " " * 97,
+    ],
+)
+def test_long_write_is_seen_behind_comments_and_a_with_clause(start):
+    server = Processes(("5", "app", "40", f"{start}DELETE FROM t"))
+    assert long_writes(server, 2) == "session 5 (app@h:1), DELETE running for 40 s"

@@ -10,11 +10,12 @@ from typing import Final, Self
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.util.sql_syntax import NAME, STRING, quoted_pattern, unquote
 
 ALL: Final = "ALL PRIVILEGES"
 GLOBAL: Final = "*.*"
 
-_QUOTED: Final = r"""`(?:[^`]|``)*`|'(?:[^'\\]|''|\\.)*'|"(?:[^"]|"")*\""""
+_QUOTED: Final = "|".join((NAME, STRING, quoted_pattern('"', escapes=False)))
 _NAME: Final = rf"(?:{_QUOTED}|[^\s`'\"@.]+)"
 _ROW: Final = re.compile(
     rf"(?P<verb>GRANT|REVOKE) (?P<privileges>[A-Z0-9_, ]+?) ON (?P<scope>{_NAME}\.{_NAME}) (?:TO|FROM) "
@@ -98,14 +99,9 @@ def _grant(row: re.Match[str]) -> Grant:
         scope=".".join(map(_unquote, names)),
         grantee=row["grantee"] or f"{quote(row['user'])}@{quote(row['host'])}",
         with_grant_option=" WITH GRANT OPTION" in re.sub(_QUOTED, "", row["rest"]),
-        on=TableName(*(None if name == "*" else _name(name) for name in names)),
+        on=TableName(*(None if name == "*" else unquote(name) for name in names)),
     )
 
 
 def _unquote(text: str) -> str:
-    return text if _name(text) == "*" else _name(text)  # a database or table with that name is no wildcard
-
-
-def _name(text: str) -> str:
-    mark = text[0]
-    return text[1:-1].replace(mark + mark, mark) if mark in "`'\"" else text
+    return text if unquote(text) == "*" else unquote(text)  # a database or table with that name is no wildcard

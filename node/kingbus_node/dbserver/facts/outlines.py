@@ -14,6 +14,7 @@ from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.short_dump import ShortDump, short_dump
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.util.sql_syntax import NAME, unquote
 
 _DUMPED_BYTES: Final = 32 << 20
 _DUMPED_TRANSACTIONS: Final = 64
@@ -23,7 +24,7 @@ _LISTED_PAGES: Final = 25
 _LISTED_BYTES: Final = 4 << 20
 _GTID: Final = re.compile(r"GTID (\d+-\d+-\d+)(?: cid=\d+)?(?: [A-Z ]+ALTER.*)?$")
 _TABLE: Final = re.compile(r"table_id: \d+ \((.*)\)", re.DOTALL)
-_USE: Final = re.compile(r"(?:use (?:`((?:[^`]|``)*)`|\"([^\"]*)\"|([^;]*)); )?(.*)", re.DOTALL)
+_USE: Final = re.compile(rf'(?:use ({NAME}|"[^"]*"|[^;]*); )?(.*)', re.DOTALL)
 
 
 def dump_outlines(connection: ServerConnection, after: MariadbState) -> list[Outline]:
@@ -89,9 +90,7 @@ def _outlines(rows: Iterator[Mapping[str, str | None]]) -> list[Outline]:
             current.add_text(info.encode())
         elif kind == "Table_map" and (table := _TABLE.match(info)):
             current.add_table(table[1])
-        elif kind in ("Query", "Query_compressed") and (query := _USE.match(info)):
-            database = (query[1] or "").replace("``", "`") or query[2] or query[3]
+        elif kind in ("Query", "Query_compressed") and (query := _USE.match(info)) and query[2].isascii():
             # A name that is not ASCII may be in another character set, and so look like another table.
-            if query[4].isascii():
-                current.add_statement(Statement(query[4].encode(), database))
+            current.add_statement(Statement(query[2].encode(), query[1] and unquote(query[1])))
     return outlines

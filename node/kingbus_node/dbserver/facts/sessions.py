@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
+from kingbus_node.binlog.statement_kind import StatementKind, statement_kind
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
+
+_SHOWN_BYTES: Final = 96  # of a statement that SHOW PROCESSLIST cuts at 100, perhaps inside a character
+_STATEMENT_START: Final = 16384  # characters, enough for the comments and the WITH clause in front of a verb
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +26,10 @@ class ServerSession:
     seconds: int  # in its current state
     state: str
     statement: str
+
+    @property
+    def may_be_cut(self) -> bool:
+        return len(self.statement.encode(errors="replace")) >= _SHOWN_BYTES
 
     @property
     def reads_binlog(self) -> bool:
@@ -41,6 +50,14 @@ def read_sessions(server: Queries) -> tuple[ServerSession, ...]:
         )
         for row in server.table("SHOW PROCESSLIST")
     )
+
+
+def read_statement_kinds(server: Queries) -> dict[int, StatementKind]:
+    """Return what each session is running, by its id. This reads much more of a statement than `read_sessions`."""
+    rows = server.table(
+        f"SELECT ID, LEFT(INFO, {_STATEMENT_START}) AS statement FROM information_schema.PROCESSLIST WHERE INFO <> ''"
+    )
+    return {int(row["ID"] or 0): statement_kind(row["statement"] or "") for row in rows}
 
 
 def read_binlog_readers(server: Queries) -> tuple[ServerSession, ...]:

@@ -4,24 +4,19 @@ only a reader without that lock has to look.
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from kingbus_node.binlog.position import GTIDS_ON
+from kingbus_node.binlog.statement_kind import DEFINING
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.sessions import read_statement_kinds
 from kingbus_node.dbserver.facts.variables import read_status, read_variable
 from kingbus_node.dbserver.queries import Queries
 
 _ANONYMOUS: Final = "ongoing_anonymous_transaction_count"
 _FILE, _OFFSET = "binlog_snapshot_file", "binlog_snapshot_position"
-_DDL: Final = re.compile(
-    r"(?:\s|/\*(?!M?!).*?\*/|/\*M?!\d*|\*/|(?:#|--\s)[^\n]*\n|SET\s+STATEMENT\b.*?\bFOR\b)*+"
-    r"(ALTER|CREATE|DROP|RENAME|TRUNCATE)\b(?!\s+(OR\s+REPLACE\s+)?TEMPORARY\b)",
-    re.IGNORECASE | re.DOTALL,
-)
-_STATEMENT_START: Final = 2000  # characters, enough for the comment that a tool puts in front
 
 
 def may_be_committing(server: Queries) -> bool:
@@ -47,7 +42,5 @@ def may_be_committing(server: Queries) -> bool:
 
 def read_ddl_sessions(server: Queries) -> list[int]:
     """Return the ids of the sessions that are running DDL, or waiting to. The account needs PROCESS."""
-    rows = server.table(
-        f"SELECT ID, LEFT(INFO, {_STATEMENT_START}) AS statement FROM information_schema.PROCESSLIST WHERE INFO <> ''"
-    )
-    return [int(row["ID"] or 0) for row in rows if _DDL.match(row["statement"] or "")]
+    kinds = read_statement_kinds(server).items()
+    return [number for number, kind in kinds if kind.verb in (*DEFINING, "TRUNCATE") and not kind.is_temporary]

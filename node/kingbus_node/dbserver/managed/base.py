@@ -21,10 +21,7 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_drained
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
-from kingbus_node.dbserver.facts.sessions import (
-    ServerSession,
-    read_sessions,
-)
+from kingbus_node.dbserver.facts.sessions import ServerSession
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
@@ -157,7 +154,7 @@ class ManagedServer(ABC):
 
     def long_writes(self) -> str:
         """Describe the write statements that have run for longer than `set_read_only` waits, or return ''."""
-        return blockers.long_writes(read_sessions(self._server), LOCK_WAIT_TIMEOUT)
+        return blockers.long_writes(self._server, LOCK_WAIT_TIMEOUT)
 
     def read_only_blockers(self) -> str:
         return blockers.read_only_blockers(self._server)

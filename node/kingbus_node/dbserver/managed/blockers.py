@@ -2,42 +2,43 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
+from kingbus_node.binlog.statement_kind import DEFINING, statement_kind
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
+from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions, read_statement_kinds
 from kingbus_node.dbserver.queries import Queries
 
 _MAX_LISTED: Final = 3
 _ER_RPL_CANT_STOP_REPLICA_WHILE_LOCKED_BACKUP: Final = 3857
-_WRITE: Final = re.compile(
-    r"(?:\s|/\*.*?\*/)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD|ALTER|CREATE|DROP|TRUNCATE|RENAME|OPTIMIZE|REPAIR)\b",
-    re.IGNORECASE | re.DOTALL,
-)
+_WRITES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", *DEFINING, "TRUNCATE", "OPTIMIZE", "REPAIR")
 
 
-def long_writes(sessions: Iterable[ServerSession], seconds: int) -> str:
+def long_writes(server: Queries, seconds: int) -> str:
     """Describe the sessions whose write statement has been running for at least `seconds`, or return ''.
 
-    Only the statement's first word is shown, because the rest may hold passwords or customer data.
+    Only the statement's verb is shown, because the rest may hold passwords or customer data.
     """
+    running = [one for one in read_sessions(server) if one.statement and one.user != "system user"]
+    sessions = sorted((one for one in running if one.seconds >= seconds), key=lambda one: -one.seconds)
+    kinds = {one.id: statement_kind(one.statement, truncated=one.may_be_cut) for one in sessions}
+    # Only if a verb is cut off: this query may need a temporary table on disk, and the disk may be the trouble.
+    if any(one.may_be_cut and not kinds[one.id].verb for one in sessions):
+        with suppress(QueryError, Refused):
+            kinds |= read_statement_kinds(server)
     return _join(
         [
-            f"{_describe(session.id, session.user, session.host)}, {write[1].upper()} running for {session.seconds} s"
-            for session in sorted(sessions, key=lambda session: -session.seconds)
-            if session.user != "system user"
-            and session.seconds >= seconds
-            and (write := _WRITE.match(session.statement))
+            f"{_describe(one.id, one.user, one.host)}, {verb} running for {one.seconds} s"
+            for one in sessions
+            if (verb := kinds[one.id].verb) in _WRITES
         ]
     )
 
 
 def read_only_blockers(server: Queries) -> str:
-    return (
-        long_writes(read_sessions(server), 1) or _lock_holders(server, "GLOBAL") or "a session that holds a table lock"
-    )
+    return long_writes(server, 1) or _lock_holders(server, "GLOBAL") or "a session that holds a table lock"
 
 
 def backup_lock_holder(server: Queries) -> str:

@@ -33,6 +33,7 @@ from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.serve.users import QueryAccount
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.control import CallError
+from kingbus_node.util.sql_syntax import FLAGS, NOT_CODE
 from kingbus_node.wire.capabilities import Capability, ServerStatus
 from kingbus_node.wire.commands import Command, parse_query
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
@@ -68,7 +69,9 @@ _SOURCE_COMMANDS: Final = frozenset(
 _REFRESH_MASTER: Final = 0x80  # the flag of COM_REFRESH that means RESET MASTER
 _NEEDS_TIME_ZONE: Final = re.compile(rb"(?i)before")  # of PURGE
 _OFFLINE_ALLOWED: Final = re.compile(
-    rb"(?is)\s*(?:/\*.*?\*/\s*)*+(?:set\b|show\s++(?:\w++\s++)?(?:variables|warnings|collation)\b|select\b.*?[@(])"
+    rf"""(?: (?> \s | {NOT_CODE} ) )*+
+    (?: set\b | show\s++(?:\w++\s++)?(?:variables|warnings|collation)\b | select\b.*?[@(] )""".encode(),
+    FLAGS | re.IGNORECASE,
 )
 """The statements of an offline session: those that precede a dump. ``SELECT 1`` fails, so that pools reconnect."""
 _OFFLINE_REFUSED: Final = re.compile(rb"(?i)gtid_executed|gtid_(?:binlog|current)_pos|\b(?:super_)?read_only")

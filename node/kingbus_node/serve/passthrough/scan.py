@@ -13,7 +13,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.serve.sql.lexer import quoted_pattern
+from kingbus_node.util.sql_syntax import quoted_pattern
 
 NODE_VARIABLES: Final = frozenset(
     (

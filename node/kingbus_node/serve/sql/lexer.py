@@ -1,4 +1,4 @@
-"""Splits a statement into tokens, following "Language Structure" in the MySQL manual.
+"""Turn a client's statement into the tokens that the node evaluates, and refuse text that a server would refuse.
 
 Invalid UTF-8 bytes become surrogates, so string literals keep their exact bytes. Comments are dropped, except
 executable ones: ``/*!50701 ... */`` is code for MySQL from that version on, and ``/*M!100100 ... */`` only for MariaDB.
@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
+from kingbus_node.util.sql_syntax import COMMENT, LETTER, NAME, quoted_pattern, token_pattern, unquote
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
@@ -84,45 +85,21 @@ class Grammar:
         return version <= self.version
 
 
-def quoted_pattern(quote: str, *, escapes: bool, lead_bytes: str = "") -> str:
-    """Return a regular expression for text in `quote`s. `lead_bytes`: the range that starts a two-byte character."""
-    backslash, escape = (r"\\", r"|\\.") if escapes else ("", "")
-    pair = rf"|[{lead_bytes}][\x40-\xfe]?" if lead_bytes else ""
-    # Possessive quantifiers (++, *+) make an unterminated quote fail without backtracking.
-    return f"{quote}(?:[^{quote}{backslash}{lead_bytes}]++{escape}{pair}|{quote}{quote})*+{quote}"
-
-
 @functools.cache
-def _token_pattern(backslash_escapes: bool, ansi_quotes: bool) -> re.Pattern[str]:
-    string = quoted_pattern("'", escapes=backslash_escapes)
-    identifier = quoted_pattern("`", escapes=False)
-    if ansi_quotes:
-        identifier += "|" + quoted_pattern('"', escapes=False)
-    else:
-        string += "|" + quoted_pattern('"', escapes=backslash_escapes)
-    return re.compile(
-        rf"""
-          (?P<string>  {string} )
-        | (?P<user>    @ (?: {string} | {identifier} | [\w.$]+ ) )
-        | (?P<quoted>  {identifier} )
-        | {_UNQUOTED}
-        """,
-        re.VERBOSE | re.DOTALL,
-    )
+def _token_pattern(escapes: bool, ansi_quotes: bool) -> re.Pattern[str]:
+    single, double = quoted_pattern("'", escapes=escapes), quoted_pattern('"', escapes=escapes and not ansi_quotes)
+    own = rf"""
+          (?P<user>     @ (?: {single} | {double} | {NAME} | (?:{LETTER}|\.)++ ) )
+        | (?P<comment>  /\*(?:M?!)? )  # executable, or never closed
+        | (?P<close>    \*/ )
+        | (?P<hex>      0x[0-9a-fA-F]+ (?!{LETTER}) | [xX]'[0-9a-fA-F]*' )
+        | (?P<number>   (?: \d{{1,80}}\.\d{{0,80}} | \.\d{{1,80}} ) (?!{LETTER}|\.) | \d{{1,80}} (?!{LETTER}) )
+        | (?P<operator> :=|<=>|<=|>=|<>|!=|@@|\|\||&&|[-+*/%=<>(),;.!?:&|^~{{}}\[\]@\\] )
+    """
+    return token_pattern(escapes=escapes, ansi_quotes=ansi_quotes, own=own, skipped=COMMENT)
 
 
-_UNQUOTED: Final = r"""
-      (?P<space>   \s+ | \#[^\n]* | --(?=[\s\x00-\x1f]|$)[^\n]* )
-    | (?P<comment> /\*(?P<maria>M?)(?P<code>!?) )
-    | (?P<close>   \*/ )
-    | (?P<hex>     0x[0-9a-fA-F]+ (?![\w$]) | [xX]'[0-9a-fA-F]*' )
-    | (?P<number>  \d{1,80}\.\d{0,80}(?![\w$.]) | \.\d{1,80}(?![\w$.]) | \d{1,80}(?![\w$]) )
-    | (?P<word>    [\w$]+ )
-    | (?P<operator> :=|<=>|<=|>=|<>|!=|@@|\|\||&&|[-+*/%=<>(),;.!?:&|^~{}\[\]@\\] )
-"""
 _VERSION: Final = re.compile(r"\d{5,6}")
-_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
-_ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "\x1a", "%": "\\%", "_": "\\_"}
 
 
 def syntax_error(text: str, at: int, grammar: Grammar) -> MySQLError:
@@ -136,34 +113,21 @@ def syntax_error(text: str, at: int, grammar: Grammar) -> MySQLError:
     )
 
 
-def unquote(raw: str, *, escapes: bool) -> str:
-    """Return the value of a quoted string or identifier, resolving doubled quotes and, if asked, escapes."""
-    quote = raw[0]
-    inner = raw[1:-1].replace(quote * 2, quote)
-    if not escapes or "\\" not in inner:
-        return inner
-    return _ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[1]), inner)
-
-
 def tokenize(text: str, grammar: Grammar) -> list[Token]:
     """Return the tokens of `text`, ending with an END token. Raises error 1064 for invalid input."""
     tokens: list[Token] = []
     at = 0
     inside_code = False
     pattern = _token_pattern(grammar.backslash_escapes, grammar.ansi_quotes)
-    while at < len(text):
-        match = pattern.match(text, at)
-        if match is None:
-            raise syntax_error(text, at, grammar)
+    while (match := pattern.match(text, at)) and (group := str(match.lastgroup)) != "end":
+        start, at = match.span(group)
+        if group == "symbol":
+            raise syntax_error(text, start, grammar)
         if len(tokens) >= limits.TOKENS:
-            refusal = syntax_error(text, at, grammar)
+            refusal = syntax_error(text, start, grammar)
             raise TooManyTokensError(refusal.code, refusal.sqlstate, refusal.message)
-        start, at = at, match.end()
-        group = match.lastgroup
-        if group == "space":
-            continue
-        if match["comment"] is not None:
-            at, entered = _comment(text, match, grammar)
+        if group == "comment":
+            at, entered = _comment(text, start, at, grammar)
             inside_code = inside_code or entered
             continue
         if group == "close":
@@ -174,37 +138,34 @@ def tokenize(text: str, grammar: Grammar) -> list[Token]:
                 tokens.append(Token(TokenKind.OPERATOR, "*", start, at))
             inside_code = False
             continue
-        tokens.append(_token(str(group), match[0], start, at, grammar.backslash_escapes))
+        tokens.append(_token(group, match[group], start, at, grammar))
     if inside_code:
         raise syntax_error(text, len(text), grammar)
     tokens.append(Token(TokenKind.END, "", len(text), len(text)))
     return tokens
 
 
-def _comment(text: str, match: re.Match[str], grammar: Grammar) -> tuple[int, bool]:
+def _comment(text: str, start: int, at: int, grammar: Grammar) -> tuple[int, bool]:
     """Return the offset at which to continue after a comment opens, and whether its content is code."""
-    at = match.end()
-    if match["code"]:
+    if text[at - 1] == "!":
         number = _VERSION.match(text, at)
-        if grammar.executes(bool(match["maria"]), int(number[0]) if number else 0):
+        if grammar.executes(text[at - 2] == "M", int(number[0]) if number else 0):
             return (number.end() if number else at), True
-    end = text.find("*/", match.start() + 2)
+    end = text.find("*/", start + 2)
     if end < 0:
-        raise syntax_error(text, match.start(), grammar)
+        raise syntax_error(text, start, grammar)
     return end + 2, False
 
 
-def _token(group: str, raw: str, start: int, end: int, escapes: bool) -> Token:
+def _token(group: str, raw: str, start: int, end: int, grammar: Grammar) -> Token:
+    escapes = grammar.backslash_escapes
     match group:
-        case "string":
+        case "name" | "double" if group == "name" or grammar.ansi_quotes:
+            return Token(TokenKind.QUOTED, unquote(raw), start, end)
+        case "string" | "double":
             return Token(TokenKind.STRING, unquote(raw, escapes=escapes), start, end)
-        case "quoted":
-            return Token(TokenKind.QUOTED, unquote(raw, escapes=False), start, end)
         case "user":
-            name = raw[1:]
-            if name[0] in "'\"`":
-                name = unquote(name, escapes=escapes and name[0] != "`")
-            return Token(TokenKind.USER_VARIABLE, name, start, end)
+            return Token(TokenKind.USER_VARIABLE, unquote(raw[1:], escapes=escapes and raw[1] != "`"), start, end)
         case "hex":
             digits = raw[2:] if raw.startswith("0x") else raw[2:-1]
             value = bytes.fromhex(digits if len(digits) % 2 == 0 else "0" + digits)

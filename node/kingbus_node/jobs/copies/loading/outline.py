@@ -19,6 +19,7 @@ from kingbus_node.binlog.tokens import NotUnderstoodError
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
 from kingbus_node.dbserver.fingerprints import Kind
 from kingbus_node.jobs.copies.loading.pieces import CODE_COMMENT, DumpPiece, PieceKind, read_pieces
+from kingbus_node.util.sql_syntax import ANSI_QUOTES, NO_BACKSLASH_ESCAPES
 from kingbus_node.util.zstd import zstd
 
 SESSION: Final = "session"
@@ -27,7 +28,7 @@ _UNSELECTABLE: Final = "other"  # a view or a routine
 _VERSION: Final = b"kingbus-outline 1\n"
 _HEADER: Final = 256  # bytes, within which a comment names the dump's tool. The load goes by that
 _UTF8MB4: Final = 45
-_SQL_MODES: Final = {b"ANSI_QUOTES": 1 << 2, b"NO_BACKSLASH_ESCAPES": 1 << 20}
+_SQL_MODES: Final = {b"ANSI_QUOTES": ANSI_QUOTES, b"NO_BACKSLASH_ESCAPES": NO_BACKSLASH_ESCAPES}
 _SETS_MODE: Final = re.compile(rb"(?i:sql_mode) *= *(?:'([^']*)')?")
 _SETS_CHARSET: Final = re.compile(rb"(?:character_set_client *=|NAMES) *'?(\w*)")
 _CREATE: Final = re.compile(rb"%bCREATE\b" % CODE_COMMENT)

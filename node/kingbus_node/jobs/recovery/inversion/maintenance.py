@@ -10,6 +10,7 @@ import re
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.statement_kind import read_kind
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 
 _TEMPORARY: Final = re.compile(r"\ADROP /\*!40005 TEMPORARY \*/")  # as the server writes it
@@ -33,23 +34,21 @@ def changes_no_data(statement: Statement) -> bool:
 
 
 def _is_maintenance(tokens: Tokens) -> bool:
-    match tokens.advance():
+    kind = read_kind(tokens)
+    match kind.verb:
         case "FLUSH":
             return True
         case "ANALYZE" | "OPTIMIZE":
             return tokens.token in ("TABLE", "TABLES")
-        case "ALTER" if tokens.skip("INSTANCE"):
+        case "ALTER" if kind.object == "INSTANCE":
             return tokens.token == "ROTATE"
-        case "ALTER" if tokens.skip("TABLE"):  # the grammar allows no other change beside these
+        case "ALTER" if kind.object == "TABLE":  # the grammar allows no other change beside these
             tokens.name()
             return tokens.advance() in _PARTITION_MAINTENANCE and tokens.token == "PARTITION"
         case "DROP":
-            return tokens.token == "TEMPORARY"
+            return kind.is_temporary
         case "CREATE":
-            tokens.skip("OR", "REPLACE")
-            return tokens.skip("TEMPORARY") and tokens.skip("TABLE") and not _has_query(tokens)
-        case "SET":  # MariaDB's SET STATEMENT … FOR, without a NEXT VALUE FOR
-            return tokens.skip("STATEMENT") and tokens.find("FOR", "VALUE") == "FOR" and _is_maintenance(tokens)
+            return kind.is_temporary and kind.object == "TABLE" and not _has_query(tokens)
     return False
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -25,6 +24,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription, MariadbGtidEvent, gtid_text
 from kingbus_node.binlog.invert import MappedTable, PartialJsonError, RowChange, RowRun, read_run
 from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
+from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.stream import EventBlock, LargeEvent, Reader, split_events, unpack_payload
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, ColumnType, TableMap, mapped_name
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
@@ -39,12 +39,10 @@ _COMMENTS: Final = frozenset((_E.ROWS_QUERY, _E.ANNOTATE_ROWS, _E.IGNORABLE))
 _STATEMENT_CONTEXT: Final = frozenset((_E.INTVAR, _E.RAND, _E.USER_VAR, _E.BEGIN_LOAD_QUERY, _E.APPEND_BLOCK))
 _OLD_TEMPORAL: Final = (ColumnType.TIME, ColumnType.DATETIME, ColumnType.TIMESTAMP)  # a map omits their fractions
 _VERBS: Final = {ChangeKind.INSERT: "inserted", ChangeKind.UPDATE: "updated", ChangeKind.DELETE: "deleted"}
-_KEYWORDS: Final = re.compile(
-    r"""\s* (?: (CREATE|ALTER|DROP) (?: `[^`]*` | [^`(] ){1,99}?
-                \b (TABLE|DATABASE|SCHEMA|INDEX|VIEW|SEQUENCE|TRIGGER|PROCEDURE|FUNCTION|EVENT|USER|ROLE)
-              | (XA) \s ([A-Z]+) | ([A-Z]+) ) \b""",
-    re.IGNORECASE | re.VERBOSE,
-)
+_NAMED_OBJECTS: Final = (
+    "TABLE", "DATABASE", "SCHEMA", "INDEX", "VIEW", "SEQUENCE", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "USER",
+    "ROLE",
+)  # fmt: skip
 
 
 @dataclass(slots=True)
@@ -206,7 +204,7 @@ class TransactionReader(ABC):
             self._refuse(transaction, Obstacle.NON_TRANSACTIONAL, "has a ROLLBACK that could not undo all its changes")
         elif text.startswith(b"XA "):
             self._begun |= text.startswith(b"XA START")
-            transaction.statements[_keywords(statement)] = None
+            transaction.statements[b" ".join(text.split()[:2]).decode()] = None
             self._add_xa(transaction, text)
         elif text != b"COMMIT" and not text.startswith(b"SAVEPOINT "):
             changes = changed_tables(statement)
@@ -261,5 +259,5 @@ class TransactionReader(ABC):
 
 def _keywords(statement: Statement) -> str:
     """Return a statement's verb, and the kind of its object. The rest may have a password."""
-    found = _KEYWORDS.match(statement.text)
-    return " ".join(filter(None, found.groups())).upper() if found else "a statement"
+    verb, kind, *_ = statement_kind(statement.text, statement.sql_mode)
+    return f"{verb} {kind}" if kind in _NAMED_OBJECTS and verb != "RENAME" else verb or "a statement"

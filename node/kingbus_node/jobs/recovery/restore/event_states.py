@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
+from kingbus_node.binlog.statement_kind import read_kind
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange
 
@@ -40,9 +41,7 @@ class _Events:
         self._dropped: set[EventKey] = set()
 
     def apply(self, tokens: Tokens) -> None:
-        verb, replaces = tokens.advance(), tokens.skip("OR", "REPLACE")
-        _skip_definer(tokens)
-        kind = tokens.advance()
+        verb, kind, replaces, _ = read_kind(tokens)
         if_not_exists = tokens.skip("IF") and tokens.skip("NOT")
         tokens.skip("EXISTS")
         if kind in ("DATABASE", "SCHEMA") and (verb == "DROP" or replaces):
@@ -65,14 +64,6 @@ class _Events:
 
     def _may_exist(self, key: EventKey) -> bool:
         return key in self.states or not (self._knows_all or key in self._dropped)
-
-
-def _skip_definer(tokens: Tokens) -> None:
-    if tokens.skip("DEFINER") and tokens.skip("="):
-        tokens.advance()  # the user
-        if tokens.token.startswith("@") and tokens.advance() == "@":
-            tokens.advance()  # a quoted host is a token of its own
-        tokens.skip("(", ")")  # of CURRENT_USER()
 
 
 def _name(tokens: Tokens) -> EventKey:

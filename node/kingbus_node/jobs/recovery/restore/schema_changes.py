@@ -14,6 +14,7 @@ from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_L
 from kingbus_node.binlog.event import Query, gtid_text
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import EVENT_AT, gather
+from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
 from kingbus_node.binlog.tokens import Tokens
 from kingbus_node.store.blockview import BlockView
@@ -46,9 +47,7 @@ class SchemaChange(NamedTuple):
     @property
     def is_temporary(self) -> bool:
         """Whether it creates or drops a temporary table."""
-        tokens = self.tokens()
-        tokens.skip("CREATE", "OR", "REPLACE", "DROP")
-        return tokens.token == "TEMPORARY"
+        return statement_kind(self.text, self.sql_mode).is_temporary
 
 
 def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lambda: None) -> Iterator[SchemaChange]:
@@ -60,7 +59,7 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
             view = BlockView.of(block)
             gtids = np.flatnonzero(np.isin(view.types, GTID_EVENTS))
             for row, change in _statements(view):
-                if change.tokens().token in ("CREATE", "ALTER", "DROP"):
+                if statement_kind(change.text, change.sql_mode).verb in ("CREATE", "ALTER", "DROP"):
                     earlier = int(np.searchsorted(gtids, row))
                     event = view.event(int(gtids[earlier - 1])) if earlier else last_gtid
                     end = FilePosition(reader.file(block.file_id).name, view.end_position(row))

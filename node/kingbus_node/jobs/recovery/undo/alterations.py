@@ -19,7 +19,7 @@ _OPTIONS: Final = (
     "ALGORITHM", "LOCK", "AUTO_INCREMENT", "COMMENT", "FORCE", "ROW_FORMAT", "KEY_BLOCK_SIZE", "STATS_AUTO_RECALC",
     "STATS_PERSISTENT", "STATS_SAMPLE_PAGES", "ENGINE",
 )  # fmt: skip
-_DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "WITH", "DO")
+_DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "DO")
 
 
 def altered_tables(statement: Statement, tables: Collection[TableName], fold: Callable[[str], str]) -> set[TableName]:
