@@ -15,11 +15,14 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
+import click
+
 from kingbus_node.api.client import AdminClient
-from kingbus_node.cli import rewind
-from kingbus_node.cli.output import field, items
+from kingbus_node.cli.job import running_job
+from kingbus_node.cli.output import field, items, printable
 from kingbus_node.cli.prepare import print_lines, work_left
 from kingbus_node.cli.running_cluster import ApiLookup
+from kingbus_node.cli.source_rejoin import exit_if_refused
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -41,6 +44,7 @@ from kingbus_node.jobs.copies.inputs import read_origin, with_archive
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.copies.replica import NewReplica
+from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
 
@@ -240,10 +244,10 @@ class Addition:
             self._observer.step(f"Make sure that {self._server} replicates from the cluster by GTID")
             return
         fill = FillOptions(source_defaults_file=options.fill.source_defaults_file, nodes=options.fill.nodes)
-        rejoin = rewind.RejoinOptions(
-            self._server, options.defaults_file, self._find_account(), Path(), fill, False, False, False
-        )
-        rewind.run(self._client, rejoin, "table")
+        with running_job(self._server, client=self._client, defaults_file=options.defaults_file) as context:
+            outcome = rejoin_server(context, RejoinRequest(self._server, fill, self._find_account()))
+        exit_if_refused(outcome)
+        click.echo(printable(outcome.describe(self._server)))
 
     def _await_ready(self, *, expects_protection: bool) -> list[str]:
         """Wait for the leader's verdict, and print it. Return why it is not as it should be."""

@@ -6,49 +6,35 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
-from urllib.parse import quote
+from typing import TypeVar, cast
 
 import click
 
-from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.replicas import Replica
 from kingbus_node.binlog.table_names import split_pattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
-from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
-from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, size, text
+from kingbus_node.cli.options import FILE, Duration, ServerAddress, defaults_file_option, directory_option
+from kingbus_node.cli.output import (
+    Format,
+    Report,
+    output_option,
+    print_result,
+    printable,
+    seconds,
+    show,
+    size,
+    text,
+)
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.units import parse_duration
 
 _Command = TypeVar("_Command", bound=Callable[..., object])
 
-REPLICA_COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
+_COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
 _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent", "last seen", "node")
-
-
-def replica_row(replica: object) -> list[str]:
-    """Format a replica of ``GET /v1/status`` as a row of ``REPLICA_COLUMNS``."""
-    return [
-        *_identity_cells(replica),
-        text(field(replica, "version")),
-        *_position_cells(replica),
-        seconds(field(replica, "lag_seconds")),
-        text(field(replica, "node")),
-    ]
-
-
-def _identity_cells(replica: object) -> list[str]:
-    host = text(field(replica, "host")).rpartition(":")[0].strip("[]")  # drop the client's ephemeral port
-    return [text(field(replica, "id")), text(field(replica, "server_id")), host, text(field(replica, "user"))]
-
-
-def _position_cells(replica: object) -> list[str]:
-    file, lag = field(replica, "file"), field(replica, "lag_bytes")
-    if file is None:
-        return ["-", "-"]
-    return [f"{text(file)}:{text(field(replica, 'position'))}", "purged" if lag is None else size(lag)]
 
 
 def account_options(command: _Command) -> _Command:
@@ -79,7 +65,7 @@ def replicas() -> None:
 @click.option("--dry-run", is_flag=True, help="Check everything and print the SQL, but change nothing.")
 @output_option
 @with_client
-def add_replica(
+def add(
     client: AdminClient,
     form: Format,
     server: Address,
@@ -100,9 +86,26 @@ def add_replica(
     if dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     with needs_node_extra():
-        from kingbus_node.cli import replicas_add
-    account, fill = replicas_add.with_defaults(directory, user, password_file, node_ca, fill)
-    replicas_add.add(client, server, account, fill, defaults_file, form, dry_run=dry_run)
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.copies.add import AddReplicaRequest, add_replica
+        from kingbus_node.jobs.copies.report import FillReport
+    with running_job(
+        server, client=client, directory=directory, config=fill.config, defaults_file=defaults_file, dry_run=dry_run
+    ) as context:
+        if password_file is None and not context.cluster.files().exists:
+            raise click.UsageError(
+                f"{directory} has no cluster's files. Name their directory with --to, or give --user and "
+                "--password-file"
+            )
+        report = add_replica(context, AddReplicaRequest(server, fill, user, password_file, node_ca)).report
+    if dry_run:
+        return
+    result = {"server": str(server), "action": "unchanged" if report is None else "added"}
+    lines = [
+        *(() if report is None else report.lines()),
+        f"{server} {'already is' if report is None else 'is'} a replica of the cluster, and has caught up.",
+    ]
+    print_result(result | (report or FillReport()).to_json(), form, "\n".join(map(printable, lines)))
 
 
 def _check_patterns(_context: click.Context, _option: click.Parameter, patterns: Sequence[str]) -> Sequence[str]:
@@ -127,7 +130,7 @@ def _check_patterns(_context: click.Context, _option: click.Parameter, patterns:
     help="An option file with a login on the source and on --against, if that differs from --defaults-file.",
 )  # fmt: skip
 @click.option(
-    "--timeout", type=parse_duration, metavar="DURATION", default="60s", show_default=True,
+    "--timeout", type=Duration(), metavar="DURATION", default="60s", show_default=True,
     help="How long to wait for a server to catch up, and for each table that is too busy.",
 )  # fmt: skip
 @click.option(
@@ -136,7 +139,7 @@ def _check_patterns(_context: click.Context, _option: click.Parameter, patterns:
 )  # fmt: skip
 @output_option
 @with_client
-def verify_replica(
+def verify(
     client: AdminClient,
     server: Address,
     against: Address | None,
@@ -155,11 +158,21 @@ def verify_replica(
     if clear_mark and against is not None:
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
     with needs_node_extra():
-        from kingbus_node.cli import replicas_verify
-        from kingbus_node.jobs.copies.verify.replica import Request
-    request = Request(against, tables, timeout, clear_mark)
-    outcome = replicas_verify.verify(client, server, request, (defaults_file, source_defaults_file), form)
-    sys.exit(replicas_verify.EXIT_CODES[outcome])
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.cli.replicas_verify import EXIT_CODES, print_failure, print_verdict
+        from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
+        from kingbus_node.jobs.copies.verify.verdict import Outcome
+    request = VerifyReplicaRequest(server, against, tables, timeout, clear_mark, source_defaults_file)
+    try:
+        with running_job(
+            f"cannot compare {server}", client=client, defaults_file=defaults_file, again="Run the same command again"
+        ) as context:
+            result = verify_replica(context, request)
+    except click.ClickException as error:
+        print_failure(server, error.message, form)
+        sys.exit(EXIT_CODES[Outcome.INCOMPLETE])
+    print_verdict(server, result.against, result.verdict, form)
+    sys.exit(EXIT_CODES[result.verdict.outcome])
 
 
 @replicas.command("list")
@@ -172,51 +185,61 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     To see how much a replica has applied, run SHOW REPLICA STATUS on it. For a semi-sync replica, -o json shows the
     acknowledged position in acked_file and acked_position.
     """
-    # Unlike /v1/replicas, the status names the nodes that did not respond.
-    response = client.get("/v1/status?all=true" if show_all else "/v1/status")
+    status = client.status(disconnected=show_all)  # unlike the list of replicas, it names the silent nodes
     add_table = add_replicas if show_all else add_connected
-    show(items(field(response, "replicas")), form, lambda listed: add_table(Report(), items(listed)))
-    unreachable = [text(name) for name in items(field(response, "silent"))]
-    if unreachable:
-        click.echo(f"{', '.join(unreachable)} did not respond: replicas connected there are not shown", err=True)
+    show(cast("dict[str, object]", client.last_json)["replicas"], form, lambda _: add_table(Report(), status.replicas))
+    if status.silent:
+        click.echo(
+            f"{text(', '.join(status.silent))} did not respond: replicas connected there are not shown", err=True
+        )
 
 
-def add_connected(report: Report, replicas: Sequence[object]) -> Report:
-    report.table(REPLICA_COLUMNS, [replica_row(replica) for replica in replicas])
+def add_connected(report: Report, replicas: Sequence[Replica]) -> Report:
+    report.table(_COLUMNS, [_connected_row(replica) for replica in replicas])
     _add_filters(report, replicas)
-    if outdated := [text(field(r, "id")) for r in replicas if field(r, "old_password")]:
+    if outdated := [text(r.id) for r in replicas if r.old_password]:
         report.pairs({"With an old password:": ", ".join(outdated)})
-    errant = {text(field(r, "id")): text(field(r, "only_there")) for r in replicas if field(r, "only_there")}
-    if errant:
-        report.pairs({f"Errant transactions on {replica}:": gtids for replica, gtids in errant.items()})
+    if errant := {f"Errant transactions on {text(r.id)}:": r.only_there for r in replicas if r.only_there}:
+        report.pairs(errant)
     return report
 
 
-def add_replicas(report: Report, replicas: Sequence[object]) -> Report:
+def add_replicas(report: Report, replicas: Sequence[Replica]) -> Report:
     """Add a table of replicas that may be disconnected, and the errors of those that were refused."""
     report.table(_ALL_COLUMNS, [_history_row(replica) for replica in replicas])
     _add_filters(report, replicas)
-    refused = {text(field(r, "id")): text(field(r, "error")) for r in replicas if field(r, "error")}
-    if refused:
-        report.pairs({f"{replica} was refused:": why for replica, why in refused.items()})
+    if refused := {f"{text(r.id)} was refused:": r.error for r in replicas if r.error}:
+        report.pairs(refused)
     return report
 
 
-def _add_filters(report: Report, replicas: Sequence[object]) -> None:
+def _add_filters(report: Report, replicas: Sequence[Replica]) -> None:
     """Add a line for each replica with a table filter. A filter is too long for a column."""
-    filters = {
-        f"Filter of {text(field(r, 'id'))}:": f"{text(field(r, 'tables'))} ({size(field(r, 'saved_bytes'))} saved)"
-        for r in replicas
-        if field(r, "tables")
-    }
+    filters = {f"Filter of {text(r.id)}:": f"{r.tables} ({size(r.saved_bytes)} saved)" for r in replicas if r.tables}
     if filters:
         report.pairs(filters)
 
 
-def _history_row(replica: object) -> Sequence[str]:
-    last_seen = field(replica, "last_seen")
-    seen = f"{seconds(max(0.0, time.time() - last_seen))} ago" if isinstance(last_seen, int) else "connected"
-    return [*_identity_cells(replica), *_position_cells(replica), seen, text(field(replica, "node"))]
+def _connected_row(replica: Replica) -> Sequence[str]:
+    lag = seconds(replica.lag_seconds)
+    return [*_identity_cells(replica), text(replica.version), *_position_cells(replica), lag, text(replica.node)]
+
+
+def _history_row(replica: Replica) -> Sequence[str]:
+    seen = "connected" if replica.last_seen is None else f"{seconds(max(0.0, time.time() - replica.last_seen))} ago"
+    return [*_identity_cells(replica), *_position_cells(replica), seen, text(replica.node)]
+
+
+def _identity_cells(replica: Replica) -> Sequence[str]:
+    host = replica.host.rpartition(":")[0].strip("[]")  # drop the client's ephemeral port
+    return [text(replica.id), text(replica.server_id), host, text(replica.user)]
+
+
+def _position_cells(replica: Replica) -> Sequence[str]:
+    if replica.file is None:
+        return ["-", "-"]
+    not_sent = "purged" if replica.lag_bytes is None else size(replica.lag_bytes)
+    return [f"{text(replica.file)}:{text(replica.position)}", not_sent]
 
 
 @replicas.command("kill")
@@ -224,7 +247,7 @@ def _history_row(replica: object) -> Sequence[str]:
 @with_client
 def kill_replica(client: AdminClient, replica: str) -> None:
     """Disconnect a replica. REPLICA is its ID in `kingbus replicas list`. A running replica reconnects."""
-    client.send("DELETE", f"/v1/replicas/{quote(replica, safe='')}")
+    client.disconnect_replica(replica)
     click.echo(f"Disconnected {replica}.", err=True)
 
 
@@ -241,10 +264,9 @@ def forget_replica(client: AdminClient, replica: str, filtered: bool) -> None:
 
     Retention no longer keeps binlogs for it, and it no longer affects the cluster's health.
     """
-    path = f"/v1/replicas/{quote(replica, safe='')}"
     if filtered:
-        client.send("DELETE", f"{path}/filtered", seconds=COMMAND_TIMEOUT)
+        client.forget_filtered(replica)
         click.echo(f"{replica} no longer counts as a filtered replica.", err=True)
     else:
-        client.send("DELETE", f"{path}?away=true")
+        client.forget_replica(replica)
         click.echo(f"Forgot {replica}. Retention no longer keeps binlogs for it.", err=True)

@@ -1,18 +1,27 @@
-"""``kingbus source rejoin``: its options, and the plain form, which only asks the leader."""
+"""``kingbus source rejoin``: makes a former source a replica, if need be after a rewind or a rebuild."""
 
 from __future__ import annotations
 
+import time
+from dataclasses import asdict
 from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
-from kingbus_node.cli.output import Format, Report, output_option, show
+from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.util.addresses import Address
+
+if TYPE_CHECKING:
+    from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome
+
+EXIT_CANNOT_REWIND: Final = 3
 
 
 @click.command("rejoin")
@@ -66,24 +75,38 @@ def rejoin_source(
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     if rewind or rebuild:
         with needs_node_extra():
-            from kingbus_node.cli import rewind as steps
-            from kingbus_node.dbserver.dba.errors import OperationError
+            from kingbus_node.cli.job import running_job
             from kingbus_node.jobs.copies.inputs import read_account
-
-        try:
+            from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
+        address, started = ServerAddress().convert(server, None, None), time.monotonic()
+        with running_job(
+            address, client=client, config=fill.config, defaults_file=defaults_file, dry_run=dry_run, yes=yes
+        ) as context:
             account = None if user is None or password_file is None else read_account(user, password_file)
-        except OperationError as error:
-            raise click.ClickException(str(error)) from error
-        address = ServerAddress().convert(server, None, None)
-        options = steps.RejoinOptions(address, defaults_file, account, save_dir or Path(), fill, rebuild, yes, dry_run)
-        steps.run(client, options, form)
+            outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir or Path(), rebuild))
+        if form != "table":
+            print_result(_as_json(address, outcome, time.monotonic() - started), form, "")
+        exit_if_refused(outcome)
+        if form == "table" and not dry_run:
+            click.echo(printable(outcome.describe(address)))
         return
     if dry_run or defaults_file or save_dir or user or shared != FillOptions():
         raise click.UsageError(
             "--dry-run, --defaults-file, --source-defaults-file, --accept-differences, --save-dir, --user and --node "
             "need --rewind or --rebuild"
         )
-    client.send("POST", "/v1/source/readmit", {"server": server}, COMMAND_TIMEOUT)
+    client.rejoin(server)
     if form != "table":
-        show({"server": server, "action": "rejoined"}, form, lambda _: Report())
+        print_result({"server": server, "action": "rejoined"}, form, "")
     click.echo(f"{server} is now a replica of the cluster.", err=True)
+
+
+def exit_if_refused(outcome: RejoinOutcome) -> None:
+    if outcome.refusal is not None:
+        click.ClickException(printable(str(outcome.refusal))).show()
+        raise click.exceptions.Exit(EXIT_CANNOT_REWIND)
+
+
+def _as_json(server: Address, outcome: RejoinOutcome, seconds: float) -> dict[str, object]:
+    fields = {"reason": outcome.refusal and outcome.refusal.obstacle.value, "seconds": round(seconds, 3)}
+    return {"server": str(server), **asdict(outcome.result), **outcome.report.to_json(), **fields}

@@ -15,6 +15,7 @@ from rich.text import Text
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError, NoResponseError
+from kingbus_node.api.replicas import Replica
 from kingbus_node.cli.archive import backup_line, format_recoverable
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.cluster import MEMBER_COLUMNS, member_row
@@ -34,6 +35,7 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.replicas import add_connected
+from kingbus_node.util.typed_json import decode
 from kingbus_node.util.units import parse_duration
 
 
@@ -170,7 +172,7 @@ def report(response: object) -> Report:
     result.table((*MEMBER_COLUMNS, "version"), [[*member_row(item), text(field(item, "version"))] for item in members])
     replicas = items(field(response, "replicas"))
     connected = [replica for replica in replicas if field(replica, "connected") is not False]
-    add_connected(result, connected)
+    add_connected(result, [decode(Replica, replica) for replica in connected])
     unreachable = [text(name) for name in items(field(response, "silent"))]
     no_response = (
         {"No response": f"{', '.join(unreachable)}: replicas connected there are not shown"} if unreachable else {}

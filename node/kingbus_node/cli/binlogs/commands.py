@@ -12,6 +12,7 @@ import click
 
 from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient, binlog_path
 from kingbus_node.api.connection import AdminError
+from kingbus_node.api.replicas import Replica
 from kingbus_node.cli.binlogs.find import find
 from kingbus_node.cli.binlogs.search import search
 from kingbus_node.cli.binlogs.undo import undo
@@ -34,6 +35,7 @@ from kingbus_node.cli.output import (
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util import older_nodes
+from kingbus_node.util.typed_json import decode
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -225,7 +227,7 @@ def _add_affected(report: Report, response: object) -> Report:
     affected, unreachable = items(field(response, "cut_off")), [text(name) for name in items(field(response, "silent"))]
     if affected:
         report.pairs({"Cut off": "these disconnected replicas will get error 1236 if they reconnect:"})
-        add_replicas(report, affected)
+        add_replicas(report, [decode(Replica, replica) for replica in affected])
     else:
         report.pairs({"Cut off": "no known replica"})
     if unreachable:

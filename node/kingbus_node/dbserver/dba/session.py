@@ -20,6 +20,7 @@ from kingbus_node.dbserver.facts.management import read_provider
 from kingbus_node.dbserver.facts.variables import Variables, read_variables
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import wait_until
 
 LOCK_WAIT_TIMEOUT: Final = 60
 """Seconds that a statement waits for another session's lock. The default is a year, or a day."""
@@ -128,12 +129,7 @@ class DbaSession(Executor):
 
     def wait_until(self, condition: Callable[[], object], seconds: float) -> bool:
         """`tick` until `condition` holds, and return whether it did within `seconds`."""
-        deadline = time.monotonic() + seconds
-        while not condition():
-            if time.monotonic() > deadline:
-                return False
-            self.tick(_POLL_INTERVAL)
-        return True
+        return bool(wait_until(condition, seconds, _POLL_INTERVAL, self.tick))
 
     def wait_for_changes(self, condition: Callable[[], object], seconds: float) -> bool:
         """`wait_until` the changes so far have had an effect. A dry run assumes that they have."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
@@ -21,6 +20,7 @@ from kingbus_node.jobs.copies.attach import make_read_only
 from kingbus_node.jobs.copies.load import LOAD_LOCK, end_earlier_load
 from kingbus_node.jobs.copies.own_extensions import option_unknown_after_clone
 from kingbus_node.jobs.copies.plugins import install_plugin, loaded_plugins
+from kingbus_node.util.waiting import polling
 
 _PLUGIN: Final = ("clone", "mysql_clone.so")
 _SAME: Final = (
@@ -146,17 +146,15 @@ def _run_clone(recipient: DbaSession, statement: str) -> bool:
 
 
 def _await_restart(donor: DbaSession, recipient: DbaSession, seconds: float) -> None:
-    deadline = time.monotonic() + seconds
+    turns = polling(seconds, _POLL_INTERVAL, recipient.observer.check_interrupt)
     with contextlib.suppress(ServerError):
-        while time.monotonic() < deadline:
+        for _ in turns:
             recipient.value("SELECT 1")
-            recipient.observer.check_interrupt(_POLL_INTERVAL)
-    while time.monotonic() < deadline:
+    for _ in turns:
         with contextlib.suppress(Disconnected):
             recipient.reconnect(donor.login)
             recipient.lock()
             return
-        recipient.observer.check_interrupt(_POLL_INTERVAL)
     raise OperationError(
         f"{recipient.address} has the copy, but has not restarted within {seconds:.0f} s. Start it, and run the same "
         "command again to finish",

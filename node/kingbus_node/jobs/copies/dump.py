@@ -46,6 +46,7 @@ from kingbus_node.jobs.copies.dump_source import (
     unversioned_changes,
 )
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import polling
 
 _LOCK_WAIT: Final = 5  # seconds for which writes may queue behind our request for the lock
 _FLUSHABLE_WAIT: Final = 10.0  # seconds for long statements to end before that request; nobody queues meanwhile
@@ -232,11 +233,9 @@ class Dump:
         for count, seconds in _ROUNDS:
             # No lock ends a prepared transaction, so the applications are not held up for one.
             with tables.hold(0 if obstacle is _Obstacle.XA else count):
-                deadline = time.monotonic() + seconds
-                while obstacle := self._take_snapshots(connection, is_locked=False):
-                    if time.monotonic() > deadline:
+                for _ in polling(seconds, _POLL_INTERVAL):
+                    if not (obstacle := self._take_snapshots(connection, is_locked=False)):
                         break
-                    time.sleep(_POLL_INTERVAL)
             if obstacle is None:
                 break
         return obstacle

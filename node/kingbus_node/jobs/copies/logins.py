@@ -10,7 +10,15 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Refused
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
+
+
+def read_logins(context: JobContext, options: FillOptions) -> list[Login]:
+    """Return the DBA's login, and after it the one for the source, if that is another. Raises OperationError."""
+    file = options.source_defaults_file
+    return [context.login] if file is None else [context.login, Login.read(file)]
 
 
 def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job) -> DbaSession:

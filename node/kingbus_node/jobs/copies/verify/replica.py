@@ -1,17 +1,18 @@
-"""The work of ``kingbus replicas verify`` around the comparison: finding the source, the filters and the marks."""
+"""The job of ``kingbus replicas verify``: finds the source, the filters and the marks, and runs the comparison."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from pathlib import Path
 
+from kingbus_node.api.connection import NoResponseError
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import TableName, TablePattern
 from kingbus_node.dbserver.dba.channel import channel_users
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.channels import TABLE_FILTERS, read_channels
@@ -20,7 +21,8 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.fingerprints import ObjectName
 from kingbus_node.dbserver.markers import Mark, read_marks
-from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.journal import unfinished_command
 from kingbus_node.jobs.copies.marking import describe_mark, marked_tables, remove_marks
 from kingbus_node.jobs.copies.verify.compare import compare_servers
@@ -31,32 +33,36 @@ from kingbus_node.util.addresses import Address
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class VerifyReplicaRequest:
+    server: Address
     against: Address | None
     patterns: Sequence[str]  # valid for `TablePattern`; none for every object
     patience: float
     clears_mark: bool
+    source_defaults_file: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
-    view: ClusterView
-    filters: Mapping[str, TableFilter]  # by user. A node of an earlier release reports none
+class VerifyReplicaResult:
+    against: Address
+    verdict: Verdict
 
 
-class ReplicaCheck:
-    """One run. `login` is for the servers other than the `replica`."""
+def verify_replica(context: JobContext, request: VerifyReplicaRequest) -> VerifyReplicaResult:
+    """Compare a running replica with the source, or with another server."""
+    return _ReplicaCheck(context, request).run()
 
-    def __init__(self, replica: Endpoint, login: Login, request: Request, observer: Observer) -> None:
-        self._replica, self._login, self._request, self._observer = replica, login, request, observer
+
+class _ReplicaCheck:
+    def __init__(self, context: JobContext, request: VerifyReplicaRequest) -> None:
+        self._client, self._request, self._observer = context.client, request, context.observer
+        self._replica = Endpoint(context.login, request.server)
+        self._login = Login.read(request.source_defaults_file or context.defaults_file)  # for the other servers
         self._sessions: list[DbaSession] = []  # on the replica, and on the server that it is compared against
         self._notes: list[str] = []
         self._unmatched = set(request.patterns)
-        self.expected = request.against
-        """The server that the replica was compared with."""
 
-    def run(self, read_cluster: Callable[[], Cluster]) -> Verdict:
-        """Raises ServerError and OperationError, as may `read_cluster`."""
+    def run(self) -> VerifyReplicaResult:
         request = self._request
         against = None if request.against is None else Endpoint(self._login, request.against)
         with ExitStack() as cleanup:
@@ -64,8 +70,7 @@ class ReplicaCheck:
                 for login, address in filter(None, (self._replica, against)):
                     session = DbaSession(login, address, self._observer, job=Job.VERIFY)
                     self._sessions.append(cleanup.enter_context(closing(session)))
-            cluster, source = self._find_source(read_cluster)
-            self.expected = request.against or source
+            cluster, source = self._find_source()
             scope = self._choose_scope(cluster)
             self._prepare_marks()
             verdict = compare_servers(
@@ -74,7 +79,7 @@ class ReplicaCheck:
                 self._observer,
                 against=None if source == request.against else against,
                 scope=scope,
-                log=None if cluster is None else cluster.view.state,
+                log=None if cluster is None else cluster.state,
                 patience=request.patience,
                 on_wait=self._sessions[0].keep_alive,
             )
@@ -83,9 +88,9 @@ class ReplicaCheck:
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
             verdict.notes[:0] = self._notes
-            return verdict
+            return VerifyReplicaResult(request.against or source, verdict)
 
-    def _find_source(self, read_cluster: Callable[[], Cluster]) -> tuple[Cluster | None, Address]:
+    def _find_source(self) -> tuple[ClusterView | None, Address]:
         """Return the cluster, which --against may do without, and the server on which writes can be held up."""
         replica, *others = self._sessions
         for other in others:
@@ -94,17 +99,17 @@ class ReplicaCheck:
                 return None, other.address
             stand_still = _stand_still_together(replica, other)
             try:
-                cluster = read_cluster()
-            except OperationError:
+                cluster = read_cluster(self._client)
+            except (OperationError, NoResponseError):
                 if stand_still:
                     return None, other.address
                 raise
-            is_source = identity.name == cluster.view.source_identity.name
-            return cluster, other.address if is_source or stand_still else cluster.view.source
-        cluster = read_cluster()
-        return cluster, cluster.view.source
+            is_source = identity.name == cluster.source_identity.name
+            return cluster, other.address if is_source or stand_still else cluster.source
+        cluster = read_cluster(self._client)
+        return cluster, cluster.source
 
-    def _choose_scope(self, cluster: Cluster | None) -> Scope:
+    def _choose_scope(self, cluster: ClusterView | None) -> Scope:
         ignore_case = read_variable(self._sessions[0], "lower_case_table_names") != "0"
         scope = Scope()
         for session in self._sessions:
@@ -125,12 +130,13 @@ class ReplicaCheck:
 
         return scope.narrowed(matches) if patterns else scope
 
-    def _find_filter(self, session: DbaSession, cluster: Cluster) -> TableFilter | None:
+    def _find_filter(self, session: DbaSession, cluster: ClusterView) -> TableFilter | None:
         """Return the filter of the user as which a server replicates from the cluster."""
-        for user in channel_users(session, cluster.view.name_for(session.dialect)):
-            if user in cluster.filters:
-                return cluster.filters[user]
-            if user in cluster.view.filtered_users and not self._request.patterns:
+        filters = {one.user: one for one in self._client.serving().filters}  # an earlier release reports none
+        for user in channel_users(session, cluster.name_for(session.dialect)):
+            if user in filters:
+                return TableFilter(tuple(filters[user].include), tuple(filters[user].exclude))
+            if user in cluster.filtered_users and not self._request.patterns:
                 raise OperationError(
                     f"{session.address} is a filtered replica, and this node's release does not report the filter of "
                     f"{user}. Name its tables with --table",

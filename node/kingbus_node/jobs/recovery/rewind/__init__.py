@@ -1,9 +1,11 @@
 """``kingbus source rejoin --rewind`` and ``--rebuild``: undo a server's last transactions exactly, or replace its data.
 
+`rejoin`            the job
 `steps`             the two commands, up to the point at which the server's data is right
 `automatic`         the process in which the leader runs a rewind by itself
 `joining`           their common end: the server gets its GTIDs, catches up, and is handed to the leader
 `source_comparison` compares the `affected` tables with the source, once the server has caught up
+`new_copy`          the data of a rebuild
 `progress`          the record from which an interrupted command continues
 `returning_server`  the server's state and role, and how its writes are stopped
 `errant`            reads the errant transactions from its binlog

@@ -22,6 +22,11 @@ class RejoinResult:
     transactions: int = 0
     saved_to: str | None = None
 
+    @property
+    def where_saved(self) -> str:
+        """A sentence with a leading space, or ''."""
+        return "" if self.saved_to is None else f" Its errant transactions are in {self.saved_to}."
+
 
 @dataclass(slots=True, kw_only=True)
 class RejoinRecord(CommandRecord):

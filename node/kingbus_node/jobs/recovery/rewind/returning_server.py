@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, Protocol
@@ -30,6 +29,7 @@ from kingbus_node.failover.protection import is_this_cluster, source_identities
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.source.metadata import source_identity
+from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 0.05
 _READER_WAIT: Final = 5.0  # the dump of a killed command takes a moment to end
@@ -85,16 +85,14 @@ class ReturningServer:
     def inspect(self) -> None:
         """Poll the server, and then read the log, so that the log has all that the server has got from it."""
         self.status = self.managed.poll()
-        deadline = time.monotonic() + _LOG_WAIT
-        while True:
+        for _ in polling(_LOG_WAIT, _POLL_INTERVAL, self.session.tick):
             self.check = self.leader.check(self.status.identity)
             self.cluster.refresh()  # a node that has forwarded the check has caught up with the leader
             self._accounts, self.log = frozenset(self.check.accounts), LogHistory.of(self.cluster.state)
             if self.cluster.flavor is not self.session.dialect.flavor:
                 raise OperationError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
-            if not self._is_ahead() or time.monotonic() > deadline:
+            if not self._is_ahead():
                 return
-            self.session.tick(_POLL_INTERVAL)
 
     @property
     def errant(self) -> ExecutedSet:

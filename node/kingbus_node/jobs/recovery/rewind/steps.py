@@ -20,7 +20,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbState
@@ -44,29 +44,10 @@ from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
 from kingbus_node.jobs.recovery.rewind.undo import Undo
 
+if TYPE_CHECKING:  # the leader's own rewind never fills a server, and need not load the code for it
+    from kingbus_node.jobs.recovery.rewind.new_copy import NewCopy
+
 _MAX_LISTED: Final = 20
-
-
-class Copy(Protocol):
-    """The new data of a rebuild."""
-
-    @property
-    def origin(self) -> str:
-        """The server or backup that the user has chosen; '' for any."""
-
-    def confirm(self) -> None:
-        """Raise an exception unless the user wants the server's data deleted."""
-
-    def fill(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
-        """Check that a copy can be loaded, call the argument, and replace the server's data. Return the position of the
-        copy, which a dry run does not know.
-        """
-
-    def is_rejected(self) -> bool:
-        """Return whether the copy of an earlier run differs from its original, and the user does not accept that."""
-
-    def compare(self) -> None:
-        """Finish the comparison of a copy that has caught up. Raises OperationError."""
 
 
 def rebuild_advice(refusal: CannotUndoError, server: object, cluster: ClusterView) -> str:
@@ -192,7 +173,7 @@ class RejoinRun:
 
     # Rebuild
 
-    def rebuild(self, copy: Copy) -> None:
+    def rebuild(self, copy: NewCopy) -> None:
         """Replace the server's data, and rejoin."""
         server, command = self._server, unfinished_command(self._session)
         record = RejoinRecord.read(self._session, command) if command is Command.REWIND else None

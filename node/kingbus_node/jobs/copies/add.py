@@ -1,0 +1,50 @@
+"""The job of ``kingbus replicas add``."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import first_login
+from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.inputs import find_account, read_account, read_origin, with_archive
+from kingbus_node.jobs.copies.logins import log_in, read_logins
+from kingbus_node.jobs.copies.replica import NewReplica
+from kingbus_node.jobs.copies.report import FillReport
+from kingbus_node.util.addresses import Address
+
+
+@dataclass(frozen=True, slots=True)
+class AddReplicaRequest:
+    server: Address
+    fill: FillOptions
+    user: str | None = None  # with which it replicates
+    password_file: Path | None = None  # by default, the cluster's files have the password
+    node_ca: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class AddReplicaResult:
+    report: FillReport | None  # None if the server already was a replica
+
+
+def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaResult:
+    """Fill an empty server, make it a replica of the cluster, and wait until it has caught up."""
+    fill = request.fill
+    if request.password_file is None:
+        files = context.cluster.files()
+        account, fill = find_account(files, request.user, None, request.node_ca), with_archive(fill, files)
+    else:
+        account = read_account(request.user or REPLICAS_USER, request.password_file, request.node_ca)
+    with first_login():
+        session = log_in(
+            read_logins(context, fill), request.server, context.observer, "--source-defaults-file", Job.FILL
+        )
+    with closing(session):
+        cluster = read_cluster(context.client, fill.nodes)
+        return AddReplicaResult(NewReplica(session, cluster, read_origin(session, cluster, fill)).add(account))

@@ -1,0 +1,61 @@
+"""The data with which a rebuild replaces a server's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.jobs.changes.passwords.rebuilt import adopt_source_passwords
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.inputs import read_origin
+from kingbus_node.jobs.copies.replica import NewReplica
+from kingbus_node.jobs.copies.report import FillReport, Proof
+from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+
+
+class NewCopy:
+    """The copy that the options choose. `report` is that of its comparison, once the server has caught up."""
+
+    def __init__(self, context: JobContext, server: ReturningServer, options: FillOptions) -> None:
+        self._context, self._server, self._options = context, server, options
+        self._session, self._cluster = server.session, server.cluster
+        self.origin = str(options.backup or options.donor or "")  # '' for any
+        self.report = FillReport()
+
+    def confirm(self) -> None:
+        """Raise OperationError unless the user wants the server's data deleted."""
+        address = self._server.address
+        if not self._context.confirm(f"Delete all databases and accounts on {address}?"):
+            raise OperationError(f"{address} was not rebuilt. To rebuild it without a question, add --yes")
+        self._session.tick()
+
+    def fill(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
+        """Check that a copy can be loaded, call the argument, and replace the server's data. Return the position of the
+        copy, which a dry run does not know.
+        """
+        position, file = self._replica().rebuild(before_changes), self._options.source_defaults_file
+        if position is not None and file is not None:
+            self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
+            self._session.lock()
+        # A clone is new, and has yet to be compared with its donor.
+        if position is not None and FillReport.read(self._session).proof is not Proof.CLONED:
+            adopt_source_passwords(
+                self._session, self._session.login, self._cluster.source, self._server.check.accounts
+            )
+        return position
+
+    def is_rejected(self) -> bool:
+        """Return whether the copy of an earlier run differs from its original, and the user does not accept that."""
+        return FillReport.read(self._session).proof is Proof.DIFFERS and not self._options.accept_differences
+
+    def compare(self) -> None:
+        """Finish the comparison of a copy that has caught up. Raises OperationError."""
+        self._replica().compare_clone()
+        self.report = FillReport.read(self._session)
+
+    def _replica(self) -> NewReplica:
+        origin = read_origin(self._session, self._cluster, self._options)
+        return NewReplica(self._session, self._cluster, origin)
