@@ -47,7 +47,7 @@ STATUS: dict[str, object] = {
             "lag_seconds": 0.5, "node": "node-1",
         }
     ],
-    "storage": {"segments": 2, "bytes": 123456, "oldest": 1700000000, "free_bytes": 10**9},
+    "storage": {"segments": 2, "bytes": 123456, "oldest": 1700000000, "free_bytes": 10**9, "capacity_bytes": 10**10},
 }  # fmt: skip
 
 
