@@ -6,12 +6,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
+from http import HTTPStatus
 from typing import Final, TypeVar, cast
 from urllib.parse import quote, urlencode
 
 from kingbus_node.api.binlogs import ArchiveStatus, Binlog, BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Member, Status
-from kingbus_node.api.connection import AdminConnection, AdminError
+from kingbus_node.api.connection import AdminConnection, AdminError, RefusedError
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
@@ -118,6 +119,14 @@ class AdminClient(AdminConnection):
 
     def primary(self) -> Primary:
         return self._typed(Primary, self.get("/v1/source/primary"))
+
+    def can_route(self) -> bool:
+        """Return whether the node's release has the route by which a load balancer chooses the source."""
+        try:
+            self.send("GET", "/route")
+        except RefusedError as error:
+            return error.status != HTTPStatus.NOT_FOUND
+        return True
 
     def promote(self, to: str | None, *, accept_loss: bool = False, dry_run: bool = False) -> PromotionResult:
         body = {"to": to, "accept_loss": accept_loss, "dry_run": dry_run}

@@ -35,7 +35,7 @@ _MODULES: Final = {
     "setup": "setup",
     "source": "source",
     "status": "status",
-    "users": "users.commands",
+    "users": "users",
     "verify": "verify",
     "wait": "wait",
 }

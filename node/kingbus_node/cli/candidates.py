@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -14,24 +14,20 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.options import ServerAddress, defaults_file_option, directory_option
+from kingbus_node.cli.outcome import print_outcome
+from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.cli.prepare import WORK_LEFT, failover_option, ignore_replica_option, rejoin_option, replica_option
 from kingbus_node.cli.replicas import account_options
+from kingbus_node.cli.source_rejoin import exit_if_refused
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
-    from kingbus_node.dbserver.dba.observer import Observer
-    from kingbus_node.jobs.cluster_files.location import Deployment
+    from kingbus_node.jobs.changes.candidates.add import AddCandidateResult
 
 _dry_run_option: Final = click.option(
     "--dry-run", is_flag=True, help="Print the steps and the SQL, but change nothing."
 )
-
-
-def _open(directory: Path, client: AdminClient, observer: Observer) -> AbstractContextManager[Deployment]:
-    from kingbus_node.cli.job import LOCATION
-
-    return LOCATION.get()(directory, None).change(client, observer)
 
 
 @click.group()
@@ -50,6 +46,7 @@ def candidates() -> None:
 @account_options
 @fill_options
 @_dry_run_option
+@output_option
 @with_client
 def add_candidate(
     client: AdminClient,
@@ -65,6 +62,7 @@ def add_candidate(
     node_ca: str,
     fill: FillOptions,
     dry_run: bool,
+    form: Format,
 ) -> None:
     """Make an empty server or a replica a candidate, and wait until it can be promoted.
 
@@ -73,16 +71,35 @@ def add_candidate(
     cluster. If the command is interrupted, run it again. If it leaves work to you, it lists that and exits with 3.
     """
     with needs_node_extra():
-        from kingbus_node.cli.candidates_add import Addition, AdditionOptions
-        from kingbus_node.cli.job import provisioning
-        from kingbus_node.jobs.copies.inputs import find_account
-    options = AdditionOptions(server, defaults_file, fill, mode, rejoin, replicas, ignored_replicas)
-    with provisioning(server, dry_run=dry_run) as observer, _open(directory, client, observer) as rollout:
-        files = rollout.files
-        addition = Addition(client, options, observer, lambda: find_account(files, user, password_file, node_ca))
-        is_done = addition.run(files, rollout.apply)
-    if not is_done:
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.candidates import add
+    request = add.AddCandidateRequest(
+        server, fill, mode, rejoin, replicas, ignored_replicas, user, password_file, node_ca
+    )
+    with running_job(
+        server, client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
+    ) as context:
+        result = add.add_candidate(context, request)
+        fields = {
+            "server": str(server),
+            "promotable": result.is_ready,
+            "protected": result.protected_source is not None,
+            "work_left": list(result.work_left),
+        }
+        print_outcome(fields, _describe_addition(server, result), form, dry_run=dry_run)
+    if result.rejoin is not None:
+        exit_if_refused(result.rejoin)
+    if result.work_left:
         sys.exit(WORK_LEFT)
+
+
+def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[str]:
+    if result.rejoin is not None and result.rejoin.refusal is None:
+        yield result.rejoin.describe(server)
+    if result.is_ready:
+        protected = f", and {result.protected_source} is protected" if result.protected_source else ""
+        yield f"{server} can be promoted{protected}."
+    yield from result.work_left
 
 
 @candidates.command("retire")
@@ -90,9 +107,10 @@ def add_candidate(
 @directory_option
 @defaults_file_option
 @_dry_run_option
+@output_option
 @with_client
 def retire_candidate(
-    client: AdminClient, server: Address, directory: Path, defaults_file: Path | None, dry_run: bool
+    client: AdminClient, server: Address, directory: Path, defaults_file: Path | None, dry_run: bool, form: Format
 ) -> None:
     """Remove a candidate or a former source from failover, whether it is running or not.
 
@@ -100,9 +118,23 @@ def retire_candidate(
     server that is gone. If the command is interrupted, run it again.
     """
     with needs_node_extra():
-        from kingbus_node.cli.candidates_retire import retire
-        from kingbus_node.cli.job import provisioning
-    with provisioning(server, dry_run=dry_run) as observer, _open(directory, client, observer) as rollout:
-        is_done = retire(client, server, defaults_file, rollout.files, rollout.apply, observer)
-    if not is_done:
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.candidates import retire
+    with running_job(
+        server, client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
+    ) as context:
+        result = retire.retire_candidate(context, retire.RetireCandidateRequest(server))
+        if result.work_left:
+            fields = {"server": str(server), "action": "pending", "work_left": list(result.work_left)}
+            print_outcome(fields, result.work_left, form, dry_run=dry_run)
+    if result.work_left:
         sys.exit(WORK_LEFT)
+    if not dry_run:
+        names, action = [str(one) for one in result.candidates], "retired" if result.was_listed else "unchanged"
+        done = f"Retired {server}" if result.was_listed else f"{server} is no candidate"
+        replica = " It remains a replica." if result.is_replica else ""
+        print_result(
+            {"server": str(server), "action": action, "replica": result.is_replica, "candidates": names},
+            form,
+            printable(f"{done}.{replica} Candidates: {', '.join(names) or 'none'}."),
+        )

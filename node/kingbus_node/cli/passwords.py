@@ -1,8 +1,11 @@
-"""``kingbus passwords``: the options of the commands that change passwords and the token."""
+"""``kingbus passwords``: changes passwords and the token."""
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -10,7 +13,12 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
+from kingbus_node.cli.outcome import print_outcome
+from kingbus_node.cli.output import Format, output_option
 from kingbus_node.util.addresses import Address
+
+if TYPE_CHECKING:
+    from kingbus_node.jobs.changes.passwords.changes import RotatedSecret
 
 _names_argument = click.argument("names", metavar="[NAME]...", nargs=-1)
 _replica_option = click.option(
@@ -46,6 +54,7 @@ def passwords() -> None:
 @directory_option
 @defaults_file_option
 @_dry_run_option
+@output_option
 @with_client
 def rotate(
     client: AdminClient,
@@ -59,6 +68,7 @@ def rotate(
     directory: Path,
     defaults_file: Path | None,
     dry_run: bool,
+    form: Format,
 ) -> None:
     """Change passwords or the token, with no restart and no failed login.
 
@@ -75,10 +85,36 @@ def rotate(
     if password_file is not None and len(names) != 1:
         raise click.UsageError("--password-file needs exactly one NAME")
     with needs_node_extra():
-        from kingbus_node.cli.passwords_run import PasswordsCommand
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.passwords.changes import PasswordsRequest, rotate_passwords
         from kingbus_node.jobs.changes.passwords.rotation import OldSecret
     old = OldSecret.LATER if keep_old else OldSecret.NOW if discard_old else OldSecret.WHEN_UNUSED
-    PasswordsCommand(client, directory, defaults_file, replicas, force, dry_run).rotate(names, password_file, old)
+    with running_job(
+        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
+    ) as context:
+        rotated = rotate_passwords(context, PasswordsRequest(names, replicas, force, old, password_file))
+        secrets = [
+            {
+                "name": one.name,
+                "files": [str(file) for file in one.files],
+                "old_valid": one.is_old_valid,
+                "old_readers": [reader.id for reader in one.old_readers],
+            }
+            for one in rotated
+        ]
+        changed = (f"Changed {one.description}. It is in {' and '.join(map(str, one.files))}." for one in rotated)
+        lines = [*(() if dry_run else changed), *_describe_kept(rotated)]
+        print_outcome({"secrets": secrets}, lines, form, dry_run=dry_run)
+
+
+def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
+    from kingbus_node.jobs.changes.passwords.nodes import describe_readers
+
+    for kept in (one for one in rotated if one.is_old_valid):
+        users = f", and may be in use by {describe_readers(kept.old_readers)}" if kept.old_readers else ""
+        replicas = " With --replica HOST:PORT, that also gives a replica the new one." if kept.old_readers else ""
+        yield f"The old password of {kept.name} stays valid{users}."
+        yield f"When its clients have the new one, run `kingbus passwords discard {shlex.quote(kept.name)}`.{replicas}"
 
 
 @passwords.command()
@@ -91,6 +127,7 @@ def rotate(
 @directory_option
 @defaults_file_option
 @_dry_run_option
+@output_option
 @with_client
 def discard(
     client: AdminClient,
@@ -101,6 +138,7 @@ def discard(
     directory: Path,
     defaults_file: Path | None,
     dry_run: bool,
+    form: Format,
 ) -> None:
     """End an old password that `kingbus passwords rotate` has left valid.
 
@@ -108,8 +146,15 @@ def discard(
     """
     _require_names(names, everything=everything)
     with needs_node_extra():
-        from kingbus_node.cli.passwords_run import PasswordsCommand
-    PasswordsCommand(client, directory, defaults_file, replicas, force, dry_run).discard(names)
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.passwords.changes import PasswordsRequest, discard_passwords
+    with running_job(
+        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
+    ) as context:
+        discarded = discard_passwords(context, PasswordsRequest(names, replicas, force))
+        lines = [f"The old password of {name} is no longer valid." for name in discarded if not dry_run]
+        nothing = "No old password is valid, so there is nothing to discard."
+        print_outcome({"discarded": discarded}, lines if discarded else [nothing], form, dry_run=dry_run)
 
 
 def _require_names(names: tuple[str, ...], *, everything: bool) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,17 +15,16 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import DIR, ServerAddress, defaults_file_option
-from kingbus_node.cli.output import printable
+from kingbus_node.cli.outcome import print_outcome
+from kingbus_node.cli.output import Format, output_option
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
-    from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 
 WORK_LEFT: Final = 3
 """The exit code if a server needs a restart, or another change that is left to the DBA."""
 DIRECTORY: Final = "cluster"
-_START_FENCED: Final = ("event_scheduler", "read_only", "init_connect")
 
 
 def _user(text: str) -> str:
@@ -111,6 +110,7 @@ ignore_replica_option: Final = click.option(
 )
 @defaults_file_option
 @click.option("--dry-run", is_flag=True, help="Print the SQL, and change no server and no file.")
+@output_option
 @with_client
 def prepare_source(
     client: AdminClient,
@@ -128,6 +128,7 @@ def prepare_source(
     kubernetes: str | None,
     defaults_file: Path | None,
     dry_run: bool,
+    form: Format,
 ) -> None:
     """Give the source and the candidates the accounts and settings that a cluster needs, and write its files.
 
@@ -141,74 +142,43 @@ def prepare_source(
     replicas and members of a group, so name the primary.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import provisioning
-        from kingbus_node.cli.running_cluster import ApiLookup
-        from kingbus_node.dbserver.dba.login import Login
-        from kingbus_node.jobs.changes.prepare.preparation import prepare
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.prepare import preparation
         from kingbus_node.jobs.changes.prepare.request import PrepareRequest
-        from kingbus_node.jobs.cluster_files.files import ClusterFiles, locked
     request = PrepareRequest(
-        server, candidates, mode, rejoin, user, admin_user, kubernetes, gtids, members, replicas, ignored_replicas
-    )
-    with provisioning(server, dry_run=dry_run) as observer, locked(directory):
-        result = prepare(request, ClusterFiles(directory), Login.read(defaults_file), ApiLookup(client), observer)
-        left = list(work_left(result, result.servers))
-        steps = () if dry_run or result.awaits_gtids else _next_steps(result, is_done=not left)
-        print_lines([*left, *steps], dry_run=dry_run)
+        server, candidates, mode, rejoin, user, admin_user, kubernetes, gtids, members, replicas, ignored_replicas,
+        directory,
+    )  # fmt: skip
+    with running_job(server, client=client, defaults_file=defaults_file, dry_run=dry_run) as context:
+        result = preparation.prepare_source(context, request)
+        names, left = [str(one.address) for one in result.servers], list(result.work_left())
+        commands = [] if dry_run or result.awaits_gtids else list(_next_commands(result))
+        heading = "The rest is prepared. After that:" if left else f"Prepared {', '.join(names)}. Next:"
+        lines = [*left, heading, *(f"    {command}" for command in commands)] if commands else left
+        print_outcome({"servers": names, "work_left": left, "next": commands}, lines, form, dry_run=dry_run)
     if left:
         sys.exit(WORK_LEFT)
 
 
-def print_lines(lines: Sequence[str], *, dry_run: bool) -> None:
-    for line in lines:
-        click.echo(f"-- {printable(line)}" if dry_run else printable(line))
-
-
-def work_left(result: PrepareResult, servers: Sequence[ServerPlan]) -> Iterator[str]:
-    """Yield the instructions for these of the result's servers, and for the others that it has met."""
-    from kingbus_node.jobs.changes.prepare.console import console_lines
-    from kingbus_node.jobs.changes.prepare.server_plan import option_file_lines
-
-    for server in servers:
-        if server.provider is not None:
-            yield from console_lines(server.provider, server.address, server.option_lines)
-        elif server.option_lines:
-            yield f"Add these lines to the end of my.cnf on {server.address}, and restart it:"
-            yield from (f"    {line}" for line in option_file_lines(server.option_lines))
-        if server is result.servers[0] and "init_connect" in server.option_lines:
-            names = ", ".join(name for name in _START_FENCED if name in server.option_lines)
-            yield (
-                f"With the lines for {names}, {server.address} admits applications only while it has a cluster with "
-                "failover, which lifts the SIGNAL and starts the event scheduler if it was on. If the server is in "
-                "use, add these lines once the nodes run."
-            )
-        yield from (f"{server.address} {work}." for work in server.todo)
-    yield from result.elsewhere
-    if result.awaits_gtids:
-        yield "Failover needs GTIDs, so no server and no file was changed. Run this command again after that."
-
-
-def _next_steps(result: PrepareResult, *, is_done: bool) -> Iterator[str]:
+def _next_commands(result: PrepareResult) -> Iterator[str]:
     from kingbus_node.jobs.cluster_files import kubernetes
     from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 
     files, source = result.files, result.servers[0].address
-    names = ", ".join(str(server.address) for server in result.servers)
-    yield f"Prepared {names}. Next:" if is_done else "The rest is prepared. After that:"
     to = "" if files.directory == Path(DIRECTORY) else f" --to {shlex.quote(str(files.directory))}"
     program, is_kubernetes = "kingbus", kubernetes.has_manifests(files.directory)
     if is_kubernetes:
         program = "kubectl kingbus"
-        yield f"    kubectl apply -f {shlex.quote(str(files.directory / MANIFESTS))}"
+        yield f"kubectl apply -f {shlex.quote(str(files.directory / MANIFESTS))}"
     elif result.is_running:
-        yield f"    kingbus config apply{to}    # if the nodes lack these files"
+        yield f"kingbus config apply{to}    # if the nodes lack these files"
     elif files.hosts:
-        yield f"    kingbus config apply --start{to}"
+        yield f"kingbus config apply --start{to}"
     else:
-        yield f"    kingbus node --config {shlex.quote(str(files.home / CONFIGURATION))}    # one node here, or:"
-        yield f"    kingbus setup HOST HOST HOST{to}"
+        yield f"kingbus node --config {shlex.quote(str(files.home / CONFIGURATION))}    # one node here, or:"
+        yield f"kingbus setup HOST HOST HOST{to}"
     account = f"--user {REPLICAS_USER} --password-file {shlex.quote(str(files.home / REPLICAS_PASSWORD))}"
     for address in result.empty:
-        yield f"    {program} replicas add {shlex.quote(str(address))} --from {shlex.quote(str(source))}{to}"
+        yield f"{program} replicas add {shlex.quote(str(address))} --from {shlex.quote(str(source))}{to}"
     for address in result.direct:
-        yield f"    {program} source rejoin {shlex.quote(str(address))} --rewind {account}"
+        yield f"{program} source rejoin {shlex.quote(str(address))} --rewind {account}"

@@ -9,8 +9,8 @@ import pytest
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.changes.candidates.retired_server import describe_leftovers
 from kingbus_node.jobs.changes.prepare import failover_off
-from kingbus_node.jobs.changes.prepare.retirement import describe_leftovers
 from kingbus_node.util.addresses import Address
 
 

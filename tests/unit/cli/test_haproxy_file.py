@@ -13,7 +13,7 @@ from unit.admin.servers import serving
 
 from kingbus_node.admin.server import AdminServer
 from kingbus_node.api.client import AdminClient
-from kingbus_node.cli.passwords_run import _warn_of_checks_with_token
+from kingbus_node.jobs.changes.passwords.nodes import RunningNodes
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 from kingbus_node.jobs.cluster_files.setup.haproxy import write_configuration
 
@@ -74,5 +74,6 @@ def test_rotation_warns_only_of_nodes_whose_checks_need_the_token(monkeypatch):
         with serving(FakeNode()) as old:
             apis = {"new": new, "old": old}
             clients = {name: AdminClient([f"http://{api.address}"], None, None, 30) for name, api in apis.items()}
-            _warn_of_checks_with_token(SimpleNamespace(clients=lambda: clients), SimpleNamespace(note=notes.append))
+            deployment = SimpleNamespace(clients=lambda: clients, files=None, old_nodes=())
+            RunningNodes(deployment, SimpleNamespace(note=notes.append), force=False).warn_of_checks_with_token()
     assert [note.split()[1] for note in notes] == ["old"]

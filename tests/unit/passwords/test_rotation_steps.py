@@ -11,7 +11,8 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.changes.passwords.inventory import find_secrets, select_secrets, shortest_name
-from kingbus_node.jobs.changes.passwords.rotation import KnownReaders, OldSecret, Rotation, RotationOptions
+from kingbus_node.jobs.changes.passwords.nodes import KnownReaders
+from kingbus_node.jobs.changes.passwords.rotation import OldSecret, Rotation, RotationOptions
 from kingbus_node.jobs.cluster_files.files import ClusterFiles
 from kingbus_node.util.tokens import TokenFile
 

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
-from kingbus_node.jobs.changes.prepare.running_cluster import ClusterReader, RunningCluster
+from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster
 from kingbus_node.util.addresses import Address
 
 SOURCE, DB2 = Address("db1", 3306), Address("db2", 3306)
 READERS = (
-    ClusterReader("db2", "db2", "repl", "10.0.0.2", 3306, is_connected=True),
-    ClusterReader("db3", "db3", "repl", "fd00::3", None, is_connected=True),
-    ClusterReader("server-5400", "", "cdc", "10.0.0.9", None, is_connected=True),
+    SimpleNamespace(id="db2", uuid="DB2", user="repl", host="10.0.0.2:50001", report_port=3306, connected=True),
+    SimpleNamespace(id="db3", uuid="db3", user="repl", host="[fd00::3]:50002", report_port=None, connected=True),
+    SimpleNamespace(id="server-5400", uuid=None, user="cdc", host="10.0.0.9:50003", report_port=None, connected=True),
 )
 
 

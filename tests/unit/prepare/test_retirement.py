@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.jobs.changes.prepare.retirement import remove_server
+from kingbus_node.jobs.changes.candidates.retired_server import remove_server
 from kingbus_node.util.addresses import Address
 
 

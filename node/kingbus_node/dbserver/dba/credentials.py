@@ -6,7 +6,7 @@ account or has it with another plugin.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.dba.privileges import Job, privilege_refusal
@@ -18,6 +18,8 @@ from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.password_hashes import StoredPassword
 
 _SYSTEM_USER: Final = "SYSTEM_USER"  # an account that has it can only be changed by another that has it
+_MARIADB_VALIDATORS: Final = ("simple_password_check", "cracklib_password_check", "password_reuse_check")
+SET_STRICT: Final = "SET GLOBAL strict_password_validation = {}"
 
 
 def check_may_alter(session: DbaSession, accounts: Iterable[Credentials]) -> None:
@@ -70,6 +72,19 @@ def copy_passwords(server: Executor, account: Credentials) -> list[str]:
         return [_with_methods(server, account, account.methods)]
     primary, *secondary = (_with_hash(server, account, method) for method in account.methods)
     return [*secondary, f"{primary} RETAIN CURRENT PASSWORD"] if secondary else [primary]
+
+
+def insists_on_text(variables: Mapping[str, str]) -> bool:
+    """Return whether a MariaDB server refuses a new password's hash, because it cannot validate that."""
+    validates = any(name.startswith(_MARIADB_VALIDATORS) for name in variables)
+    return validates and variables.get("strict_password_validation") == "ON"
+
+
+def allowing_hashes(variables: Mapping[str, str], statements: Sequence[str]) -> Sequence[str]:
+    """Return the statements as a batch in which a server that `insists_on_text` takes hashes."""
+    if not insists_on_text(variables):
+        return statements
+    return [SET_STRICT.format("OFF"), *statements, SET_STRICT.format("ON")]
 
 
 def _alter(account: Credentials) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,7 @@ from kingbus_node.config.loader import load_archive_config
 from kingbus_node.config.schema import ArchiveReaderConfig
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
+from kingbus_node.util.addresses import Address
 
 
 class Deployment(Protocol):
@@ -19,6 +21,17 @@ class Deployment(Protocol):
 
     @property
     def files(self) -> ClusterFiles: ...
+
+    @property
+    def old_nodes(self) -> Sequence[str]:
+        """The nodes of releases that cannot reload their settings, and that accept only one value of a secret."""
+
+    @property
+    def serve_addresses(self) -> Sequence[Address]:
+        """Where this machine can log in to the running nodes as a replica would."""
+
+    def clients(self) -> Mapping[str, AdminClient]:
+        """Return a client for each node that can be asked, by name, with the token that is current now."""
 
     def apply(self) -> object:
         """Put the changes in `files` into effect. Return a true value if that waits for the user."""

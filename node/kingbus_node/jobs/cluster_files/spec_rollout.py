@@ -42,6 +42,8 @@ class SpecRollout:
     """
 
     files: ClusterFiles
+    old_nodes = serve_addresses = ()  # the operator upgrades the pods, whose addresses work only within Kubernetes
+    _client: AdminClient
     _cluster: Document
     _local: ClusterFiles
     _observer: Observer
@@ -52,7 +54,7 @@ class SpecRollout:
     @contextlib.contextmanager
     def open(self, directory: Path, client: AdminClient, observer: Observer) -> Iterator[SpecRollout]:
         """Read the BinlogCluster. `directory` may have its manifests, which `apply` then keeps up to date."""
-        self._cluster, self._observer = self._get("binlogcluster", self._name), observer
+        self._cluster, self._client, self._observer = self._get("binlogcluster", self._name), client, observer
         spec, serving = self._cluster["spec"], client.serving()
         if spec.get("paused"):
             raise OperationError(f"{self._name} is paused, so no change would reach its pods. Set spec.paused to false")
@@ -73,6 +75,9 @@ class SpecRollout:
                     if not (directory / script.name).exists():
                         create_private_directory(directory)
                         write_private(directory / script.name, script.read_bytes())
+
+    def clients(self) -> dict[str, AdminClient]:
+        return {self._name: self._client}
 
     def apply(self) -> None:
         """Store the changes of `files` in the BinlogCluster, and wait until every ready pod has them."""

@@ -13,7 +13,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus_node.dbserver.dba.credentials import add_password, can_accept_both, check_may_alter, discard_password
+from kingbus_node.dbserver.dba.credentials import (
+    SET_STRICT,
+    add_password,
+    allowing_hashes,
+    can_accept_both,
+    check_may_alter,
+    discard_password,
+    insists_on_text,
+)
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.dialect import quote
@@ -22,7 +30,6 @@ from kingbus_node.dbserver.executor import Executor
 from kingbus_node.dbserver.facts.channels import LOGIN_ERRORS
 from kingbus_node.dbserver.facts.credentials import Credentials, read_credentials
 from kingbus_node.jobs.changes.prepare.account_log import LOGGED, UNLOGGED, AccountLog
-from kingbus_node.jobs.changes.prepare.accounts import insists_on_text
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
 
@@ -32,20 +39,12 @@ REPLICATION_TIMEOUT: Final = 60.0
 _LOCK: Final = "kingbus_passwords"
 _POLICY_ERRORS: Final = (1819, 3638)  # ER_NOT_VALID_PASSWORD, ER_CREDENTIALS_CONTRADICT_TO_HISTORY_POLICY
 _TRIAL_ACCOUNT: Final = "kingbus_password_check@localhost"
-_SET_STRICT: Final = "SET GLOBAL strict_password_validation = {}"
 
 _Statements = Callable[[Executor, Credentials, bytes, bytes], list[str]]
 
 
 class PasswordRejectedError(OperationError):
     """The source's policy forbids the new password, which no server has got."""
-
-
-def allowing_hashes(server: ServerPlan, statements: Sequence[str]) -> Sequence[str]:
-    """Return the statements as a batch in which a server that `insists_on_text` takes hashes."""
-    if not insists_on_text(server):
-        return statements
-    return [_SET_STRICT.format("OFF"), *statements, _SET_STRICT.format("ON")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +70,7 @@ class AccountChange:
                     Reason.ACCOUNT,
                 )
             is_logged = self._is_logged()
-            if insists_on_text(source):
+            if insists_on_text(source.variables):
                 AccountLog(source).check_may_take_text()
         for server in self.servers:
             with naming(server.address):
@@ -154,8 +153,8 @@ class AccountChange:
         session.after_changes(lambda: self._log_in(server))
 
     def _run(self, server: ServerPlan, statements: Sequence[str], *, is_direct: bool, is_new: bool) -> None:
-        session, is_strict = server.session, insists_on_text(server)
-        statements = allowing_hashes(server, statements)
+        session, is_strict = server.session, insists_on_text(server.variables)
+        statements = allowing_hashes(server.variables, statements)
         if is_strict and is_new:
             # The server would log the text, and cannot check a hash. So it checks the text on an account of its own.
             trial = f"{_TRIAL_ACCOUNT} IDENTIFIED BY {quote(session.secret(self.new.decode()))} ACCOUNT LOCK"
@@ -169,7 +168,7 @@ class AccountChange:
                 session.run(*statements)  # a server that was demoted meanwhile must refuse this
         except (QueryError, Refused) as error:
             if is_strict:
-                session.run(_SET_STRICT.format("ON"))
+                session.run(SET_STRICT.format("ON"))
             is_unused = server is self.servers[0] and all(map(self._lacks_new, self._accounts(server)))
             if error.code in _POLICY_ERRORS and is_unused:
                 text = f"{server.address} refuses the new password of {self.user}, so it keeps the old one: {error}"

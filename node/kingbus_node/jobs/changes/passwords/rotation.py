@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
+from kingbus_node.api.replicas import Replica
 from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -29,12 +29,11 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.jobs.changes.passwords.accounts import AccountChange, PasswordRejectedError
 from kingbus_node.jobs.changes.passwords.channels import ClusterChannels
 from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret
+from kingbus_node.jobs.changes.passwords.nodes import KnownReaders, RunningNodes, describe_readers
 from kingbus_node.jobs.changes.passwords.progress import ChangePhase, RotationProgress, SecretChange
 from kingbus_node.jobs.changes.prepare.accounts import generate_password
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
-from kingbus_node.jobs.cluster_files.files import ClusterFiles
-from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.rotating import companions
 
@@ -48,50 +47,6 @@ class OldSecret(Enum):
     WHEN_UNUSED = auto()
     NOW = auto()
     LATER = auto()
-
-
-class KnownReader(NamedTuple):
-    """A replica or CDC tool that the nodes serve, or remember."""
-
-    id: str
-    host: str
-    user: str
-    is_connected: bool
-    has_old_password: bool
-
-    def __str__(self) -> str:
-        return f"{self.id} from {self.host}{'' if self.is_connected else ' (away)'}"
-
-
-class KnownReaders(NamedTuple):
-    known: Sequence[KnownReader]
-    silent: Sequence[str]  # the nodes that have not reported theirs
-
-
-class RunningNodes(Protocol):
-    """The cluster whose secrets change. In a dry run, no method changes anything."""
-
-    @property
-    def files(self) -> ClusterFiles: ...
-
-    @property
-    def old_nodes(self) -> Collection[str]:
-        """The nodes of releases that accept only one secret."""
-
-    def apply(self) -> None:
-        """Write the changes of `files`, and return when the nodes use them."""
-
-    def view(self) -> ClusterView: ...
-
-    def servers(self) -> Sequence[Address]:
-        """Return the servers that the nodes log in to, the current source first."""
-
-    def readers(self) -> KnownReaders: ...
-
-    def disconnect(self, reader: KnownReader) -> None: ...
-
-    def check_token(self, file: Path) -> None:
-        """Raise an error unless each node accepts the token in the file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +63,7 @@ class KeptSecret(NamedTuple):
     """A secret whose old value stays valid, and the readers that may still use that."""
 
     secret: Secret
-    readers: Sequence[KnownReader]
+    readers: Sequence[Replica]
 
 
 @dataclass(slots=True)
@@ -165,15 +120,15 @@ class Rotation:
                     "Try again, or add --force",
                     Reason.IN_USE,
                 )
-            outdated = [reader for reader in readers if reader.is_connected and reader.has_old_password]
+            outdated = [reader for reader in readers if reader.connected and reader.old_password]
             if outdated and not self._options.force:
                 raise OperationError(
-                    f"the old password of {outdated[0].user} is still in use by {', '.join(map(str, outdated))}. Give "
+                    f"the old password of {outdated[0].user} is still in use by {describe_readers(outdated)}. Give "
                     "them the new one, or name a replica with --replica. To disconnect them instead, add --force",
                     Reason.IN_USE,
                 )
-            if away := [reader for reader in readers if not reader.is_connected]:
-                self._observer.note(f"Warning: {', '.join(map(str, away))} will need the new password to return.")
+            if away := [reader for reader in readers if not reader.connected]:
+                self._observer.note(f"Warning: {describe_readers(away)} will need the new password to return.")
         self._discard(changes, self._with_channels(waiting, ClusterChannels.change), ())
 
     # Checks, which change nothing
@@ -301,8 +256,9 @@ class Rotation:
     def _disconnect(self, readers: KnownReaders) -> None:
         for reader in readers.known:
             # The nodes take a moment to report an old password, and a leaked one must not be missed.
-            if reader.is_connected and (reader.has_old_password or self._options.old is OldSecret.NOW):
-                self._observer.step(f"Disconnect {reader}, which may have logged in with the old password")
+            if reader.connected and (reader.old_password or self._options.old is OldSecret.NOW):
+                name = describe_readers([reader])
+                self._observer.step(f"Disconnect {name}, which may have logged in with the old password")
                 self._nodes.disconnect(reader)
         if readers.silent:
             self._observer.note_once(

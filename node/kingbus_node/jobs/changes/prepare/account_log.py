@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from kingbus_node.dbserver.dba.credentials import insists_on_text
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job, missing_privileges
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
-from kingbus_node.jobs.changes.prepare.accounts import create_user, insists_on_text
+from kingbus_node.jobs.changes.prepare.accounts import create_user
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 
@@ -44,7 +45,7 @@ class AccountLog:
         if self.obstacle:
             return [] if exists else [create_user(source, account, name)]
         logged = create_user(source, account, name, is_logged=True, requirement=requirement)
-        if exists or not insists_on_text(source):
+        if exists or not insists_on_text(source.variables):
             return [logged]
         self.check_may_take_text()
         # The server validates the password here. It skips the logged statement, but logs it, with the hash.

@@ -16,6 +16,7 @@ from typing import Final
 
 from pymysql.constants import ER
 
+from kingbus_node.dbserver.dba.credentials import insists_on_text
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import privilege_refusal, rewind_privileges
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -31,7 +32,6 @@ from kingbus_node.wire.auth import native_hash
 _LENGTH: Final = 28
 _CLASSES: Final = (string.ascii_lowercase, string.ascii_uppercase, string.digits, "-_.")
 _POLICY_PREFIXES: Final = ("validate_password", "simple_password_check")
-_MARIADB_VALIDATORS: Final = ("simple_password_check", "cracklib_password_check", "password_reuse_check")
 _FENCED: Final = (3032, ER.NEW_ABORTING_CONNECTION)
 """ER_SERVER_OFFLINE_MODE, and a failed init_connect. Both come after the password was accepted."""
 
@@ -107,19 +107,13 @@ def create_user(
             f"the password in {account.file} {hint}. Correct it, or delete the file to get a new one", Reason.ACCOUNT
         )
     # MySQL logs a hash in place of the password. MariaDB logs the statement as it is, and often has no TLS.
-    if server.dialect.takes_password_hash and (is_logged or not insists_on_text(server)):
+    if server.dialect.takes_password_hash and (is_logged or not insists_on_text(server.variables)):
         digest = native_hash(account.password).hex().upper()
         password = f"PASSWORD {quote(server.session.secret(f'*{digest}', 'hash'))}"
     else:
         password = quote(server.session.secret(account.password.decode(errors="surrogateescape")))
     verb = "CREATE USER IF NOT EXISTS" if is_logged else "CREATE USER"
     return f"{verb} {name} IDENTIFIED BY {password}{requirement} PASSWORD EXPIRE NEVER"
-
-
-def insists_on_text(server: ServerPlan) -> bool:
-    """Return whether a MariaDB server refuses a new password's hash, because it cannot validate that."""
-    validates = any(name.startswith(_MARIADB_VALIDATORS) for name in server.variables)
-    return validates and server.variables.get("strict_password_validation") == "ON"
 
 
 def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:

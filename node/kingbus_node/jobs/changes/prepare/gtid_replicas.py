@@ -10,10 +10,11 @@ import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from kingbus_node.api.replicas import Replica
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.sessions import read_registered_replicas
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
-from kingbus_node.jobs.changes.prepare.running_cluster import ClusterReader, RunningCluster
+from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
 
@@ -51,7 +52,7 @@ def find_replicas(
         if cluster.silent:
             names = ", ".join(cluster.silent)
             found.obstacles.append(f"{names} did not respond, and may have replicas. Start or remove that node")
-        unnamed = [one for one in cluster.readers if one.uuid and one.uuid not in known]
+        unnamed = [one for one in cluster.readers if one.uuid and one.uuid.lower() not in known]
         found.obstacles += _describe_readers(unnamed, source.address.port)
     everyone = [*servers, *found.servers]
     for server in everyone:
@@ -61,19 +62,20 @@ def find_replicas(
     return found
 
 
-def _describe_readers(readers: Sequence[ClusterReader], default_port: int) -> Iterator[str]:
+def _describe_readers(readers: Sequence[Replica], default_port: int) -> Iterator[str]:
     """Yield the obstacles for the cluster's readers that seem to be MySQL servers, and that the user has not named."""
     options = []
     for reader in readers:
-        if reader.is_connected:
-            options.append(f"--replica {shlex.quote(str(Address(reader.host, reader.port or default_port)))}")
+        host = Address.parse(reader.host).host
+        if reader.connected:
+            options.append(f"--replica {shlex.quote(str(Address(host, reader.report_port or default_port)))}")
         else:  # its address may be another machine's by now
             yield (
-                f"the cluster's replica {reader.id} at {reader.host} is not connected. Start it, or if it is gone, run "
+                f"the cluster's replica {reader.id} at {host} is not connected. Start it, or if it is gone, run "
                 f"`kingbus replicas forget {reader.id}`"
             )
     if options:
-        names = ", ".join(f"{one.id} (user {one.user})" for one in readers if one.is_connected)
+        names = ", ".join(f"{one.id} (user {one.user})" for one in readers if one.connected)
         yield (
             f"the cluster's replicas need GTIDs too, and get your password only if you name them: {names}. If these "
             f"addresses are your servers, add `{' '.join(options)}`. For one that is no MySQL server, add "

@@ -8,37 +8,40 @@ node may notice at once.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import DEFAULT_URL, AdminError
 from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.settings import change, run_while_read_only
 from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.jobs.changes.prepare import auto_position, check, configuration, failover_off, foreign_semi_sync
 from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.candidates import refuse_unrelated
-from kingbus_node.jobs.changes.prepare.console import row_format_advice
+from kingbus_node.jobs.changes.prepare.console import console_lines, row_format_advice
 from kingbus_node.jobs.changes.prepare.gtid_mode import WITHOUT_GTIDS, GtidChange
 from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
 from kingbus_node.jobs.changes.prepare.members import Members
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
-from kingbus_node.jobs.changes.prepare.running_cluster import ClusterLookup, RunningCluster
-from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster, read_running_cluster
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan, option_file_lines
 from kingbus_node.jobs.changes.prepare.session_defaults import differing_session_defaults
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
 from kingbus_node.jobs.cluster_files import kubernetes
-from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount, pins_keys
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount, locked, pins_keys
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
 
 _DEFAULT_SERVER_ID: Final = 1
+_START_FENCED: Final = ("event_scheduler", "read_only", "init_connect")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +56,36 @@ class PrepareResult:
     elsewhere: Sequence[str] = ()  # the work that is left on members and replicas, in sentences
     is_running: bool = False  # whether the cluster of these files runs
 
+    def work_left(self, *, on_source: bool = True) -> Iterator[str]:
+        """Yield the instructions for the DBA, line by line."""
+        for server in self.servers if on_source else self.servers[1:]:
+            if server.provider is not None:
+                yield from console_lines(server.provider, server.address, server.option_lines)
+            elif server.option_lines:
+                yield f"Add these lines to the end of my.cnf on {server.address}, and restart it:"
+                yield from (f"    {line}" for line in option_file_lines(server.option_lines))
+            if server is self.servers[0] and "init_connect" in server.option_lines:
+                names = ", ".join(name for name in _START_FENCED if name in server.option_lines)
+                yield (
+                    f"With the lines for {names}, {server.address} admits applications only while it has a cluster "
+                    "with failover, which lifts the SIGNAL and starts the event scheduler if it was on. If the server "
+                    "is in use, add these lines once the nodes run."
+                )
+            yield from (f"{server.address} {work}." for work in server.todo)
+        yield from self.elsewhere
+        if self.awaits_gtids:
+            yield "Failover needs GTIDs, so no server and no file was changed. Run this command again after that."
 
-def prepare(
-    request: PrepareRequest, files: ClusterFiles, login: Login, lookup: ClusterLookup, observer: Observer
-) -> PrepareResult:
+
+def prepare_source(context: JobContext, request: PrepareRequest) -> PrepareResult:
     """Prepare the servers, and write the cluster's files. Raises OperationError, ConfigError and OSError."""
-    failover = configuration.has_failover(files, request)
+    with locked(request.directory):
+        return prepare_servers(context, request, ClusterFiles(request.directory), context.login)
+
+
+def prepare_servers(context: JobContext, request: PrepareRequest, files: ClusterFiles, login: Login) -> PrepareResult:
+    """Do the work of `prepare_source` on files that the caller has locked."""
+    failover, observer = configuration.has_failover(files, request), context.observer
     if failover and request.members:
         raise OperationError(
             "--member is for a source whose failover is another system's, and this cluster has its own. Name the "
@@ -72,7 +99,7 @@ def prepare(
     ):
         preparation = _Preparation(request, files, servers, lambda one: open_replica(one, login, observer, stack))
         if failover or request.gtids:
-            preparation.find_cluster(lookup)
+            preparation.find_cluster(context.client)
         return preparation.run()
 
 
@@ -92,16 +119,16 @@ class _Preparation:
         self._cluster: RunningCluster | None = None
         self._no_answer = ""  # why a cluster that runs could not be asked
 
-    def find_cluster(self, lookup: ClusterLookup) -> None:
+    def find_cluster(self, client: AdminClient) -> None:
         """Ask the admin API, if there is a sign that the cluster runs."""
-        if not (self._is_running or lookup.is_named):
+        if not self._is_running and client.url == DEFAULT_URL:
             return
         try:
-            cluster = lookup.read()
+            cluster = read_running_cluster(client)
             if cluster.view.source_identity.name != self._source.identity.name:
                 raise OperationError(f"the cluster at --admin has the source {cluster.view.source}")
-        except OperationError as error:
-            if error.reason is Reason.INTERRUPTED:
+        except (OperationError, AdminError) as error:
+            if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise
             self._no_answer = str(error) if self._is_running else ""
         else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.util.addresses import Address
@@ -24,6 +25,7 @@ class PrepareRequest:
     members: Sequence[Address] = ()  # servers that another system may promote
     replicas: Sequence[Address] = ()  # further servers that turn GTIDs on with the source
     ignored_replicas: Sequence[str] = ()  # the IDs of readers that need not
+    directory: Path = Path()  # for the cluster's files, which need not exist yet
     logins: Mapping[Address, Login] = field(default_factory=dict)  # for servers that lack the source's accounts
     lists_candidates: bool = True  # false to leave source.failover in the files as it is
     awaits_restarts: bool = False  # also leave it so while a candidate lacks lines in my.cnf

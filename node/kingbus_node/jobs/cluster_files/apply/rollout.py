@@ -36,6 +36,7 @@ from kingbus_node.jobs.cluster_files.conversion import consolidate
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, TRIAL_DATA, ClusterFiles, locked
 from kingbus_node.jobs.cluster_files.setup import haproxy, scripts
 from kingbus_node.jobs.cluster_files.setup.hosts import is_this_machine
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.rotating import is_companion
 from kingbus_node.util.waiting import polling
 
@@ -56,9 +57,9 @@ class RolloutOptions:
 
 
 class UnreachedHostsError(OperationError):
-    """All nodes have the change, except those on `hosts`."""
+    """All nodes have the change, except those on `hosts`, each of which has a message."""
 
-    def __init__(self, message: str, hosts: Sequence[str]) -> None:
+    def __init__(self, message: str, hosts: dict[str, str]) -> None:
         super().__init__(message)
         self.hosts = hosts
 
@@ -111,6 +112,10 @@ class Rollout:
     def old_nodes(self) -> list[str]:
         """The names of the nodes whose release cannot reload its configuration."""
         return [node.name for node in self.nodes if node.is_old]
+
+    @property
+    def serve_addresses(self) -> list[Address]:
+        return [node.serve_address for node in self.nodes if node.status is not None]
 
     def _find_nodes(self, client: AdminClient) -> None:
         files, options = self.files, self._options
@@ -224,7 +229,7 @@ class Rollout:
         if self.unreached:
             others = "The other nodes have the files. " if len(self.unreached) < len(self.nodes) else ""
             advice = f"{others}Repeat the command when these hosts are back, and `ssh root@HOST` logs in to each"
-            raise UnreachedHostsError("\n".join((*self.unreached.values(), advice)), list(self.unreached))
+            raise UnreachedHostsError("\n".join((*self.unreached.values(), advice)), dict(self.unreached))
         if self._options.edited and not left:
             self._observer.note(f"The nodes have the files in {self.files.directory}.")
         return left

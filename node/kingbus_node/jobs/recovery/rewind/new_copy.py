@@ -7,12 +7,12 @@ from collections.abc import Callable
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.jobs.changes.passwords.rebuilt import adopt_source_passwords
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import read_origin
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport, Proof
+from kingbus_node.jobs.recovery.rewind.copied_passwords import adopt_source_passwords
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 
 

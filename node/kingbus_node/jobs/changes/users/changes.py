@@ -1,4 +1,4 @@
-"""The steps of ``kingbus users add`` and ``remove``. Needs the ``node`` extra.
+"""The steps of ``kingbus users add`` and ``remove``.
 
 An account on the source changes before the nodes' files do, so that no user gets an account that reads too much. Each
 step compares what exists with what is wanted, so a command that was killed can be run again.
@@ -13,24 +13,19 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-import click
-
-from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import RefusedError
-from kingbus_node.cli.given_password import read_given_password
-from kingbus_node.cli.job import provisioning
-from kingbus_node.cli.output import field, items, printable
+from kingbus_node.api.replicas import Replica
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.prepare.accounts import generate_password
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_servers
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
 from kingbus_node.jobs.changes.users.logins import check_logins
 from kingbus_node.jobs.changes.users.query_as import QueryAs
-from kingbus_node.jobs.cluster_files.apply.rollout import Rollout
 from kingbus_node.jobs.cluster_files.files import write_private
+from kingbus_node.jobs.cluster_files.location import Deployment
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.users import replication_user
 from kingbus_node.util.addresses import MYSQL_PORT, Address
@@ -41,7 +36,7 @@ _FILTER_STEPS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class AddRequest:
+class AddUserRequest:
     name: str
     options: UserOptions
     password_file: Path | None = None
@@ -49,24 +44,44 @@ class AddRequest:
     replace: bool = False
 
 
-@contextlib.contextmanager
-def changing_users(
-    client: AdminClient, directory: Path, defaults_file: Path | None, *, dry_run: bool
-) -> Iterator[UsersChange]:
-    with provisioning("the source", dry_run=dry_run) as observer, Rollout.open(directory, client, observer) as rollout:
-        yield UsersChange(client, rollout, defaults_file, observer)
+@dataclass(frozen=True, slots=True)
+class AddUserResult:
+    password_file: Path  # the users file, if the password is written there
 
 
-class UsersChange:
-    """One command's work on a running cluster. Methods raise OperationError, ConfigError and OSError."""
+@dataclass(frozen=True, slots=True)
+class RemoveUserRequest:
+    name: str
+    force: bool = False
 
-    def __init__(self, client: AdminClient, rollout: Rollout, defaults_file: Path | None, observer: Observer) -> None:
-        self._client, self._rollout, self._defaults_file, self._observer = client, rollout, defaults_file, observer
-        self._files = rollout.files
+
+@dataclass(frozen=True, slots=True)
+class RemoveUserResult:
+    dropped_account: str | None  # on the source
+
+
+def add_user(context: JobContext, request: AddUserRequest) -> AddUserResult:
+    """Add or change a user on all nodes, and its account on the source. Raises what `_UsersChange` does."""
+    with context.cluster.change(context.client, context.observer) as deployment:
+        return _UsersChange(context, deployment).add(request)
+
+
+def remove_user(context: JobContext, request: RemoveUserRequest) -> RemoveUserResult:
+    """Remove a user from all nodes, and end its connections. Raises what `_UsersChange` does."""
+    with context.cluster.change(context.client, context.observer) as deployment:
+        return _UsersChange(context, deployment).remove(request.name, force=request.force)
+
+
+class _UsersChange:
+    """One job's work on a running cluster. Methods raise OperationError, AdminError, ConfigError and OSError."""
+
+    def __init__(self, context: JobContext, deployment: Deployment) -> None:
+        self._context, self._client, self._observer = context, context.client, context.observer
+        self._deployment, self._files = deployment, deployment.files
         self._users = ClusterUsers(self._files)
-        self._status = client.get("/v1/status?all=true")
+        self._status = self._client.status(disconnected=True)
 
-    def add(self, request: AddRequest) -> None:
+    def add(self, request: AddUserRequest) -> AddUserResult:
         name, options, users = request.name, request.options, self._users
         files = request.password_file, request.account_password_file
         given, for_account = (None if file is None else read_given_password(file) for file in files)
@@ -91,18 +106,17 @@ class UsersChange:
                 account.set_up(options.tables)
         if password is not None and name not in users.users and not self._observer.dry_run:
             write_private(begun, password)
-        self._rollout.apply()
+        self._deployment.apply()
         if not self._observer.dry_run:
             begun.unlink(missing_ok=True)
             self._check_result(name, options, password)
-            place = self._files.shown(file) if file else users.shown
-            click.echo(printable(f"The nodes have the user {name}. Its password is in {place}."))
+        return AddUserResult(self._files.shown(file) if file else users.shown)
 
     def _mark(self, action: str, name: str) -> Path:
         """Return the file that exists while a command changes the user's files."""
         return self._files.directory / f".{action}-{quote(name, safe='')}"
 
-    def _check_change(self, request: AddRequest, password: bytes | None) -> None:
+    def _check_change(self, request: AddUserRequest, password: bytes | None) -> None:
         name, wanted, users = request.name, request.options, self._users
         current = UserOptions.of(users.users[name])
         if password is not None and password != users.password(name):
@@ -128,15 +142,14 @@ class UsersChange:
         if password is None:
             self._observer.note(f"The users file has only a hash of the password, so no login as {name} was tried.")
             return
-        nodes = [node.serve_address for node in self._rollout.nodes if node.status is not None]
-        check_logins(nodes, name, password, options.query_as, self._observer)
+        check_logins(self._deployment.serve_addresses, name, password, options.query_as, self._observer)
 
-    def remove(self, name: str, *, force: bool) -> None:
+    def remove(self, name: str, *, force: bool) -> RemoveUserResult:
         users, user = self._users, self._users.users.get(name)
         # This tells a repetition from a mistyped name, and lists the files that a kill can leave without their user.
         begun = self._mark("removing", name)
         # An interrupted `add` may have left an account, most likely under the user's name.
-        account = user.query_as and user.query_as.user if user else name
+        account = (user.query_as.user if user.query_as else None) if user else name
         is_needed = bool(account and users.sharing(account, but=name))
         is_made = bool(account) and not is_needed and users.made_password(str(account)) is not None
         if user is None and not is_made and not begun.exists():
@@ -154,56 +167,56 @@ class UsersChange:
         if not self._observer.dry_run:
             write_private(begun, "".join(f"{file}\n" for file in deleted).encode())
             if users.is_directory:  # there, a password file that outlasts its item would be a user without a filter
-                self._rollout.apply()
+                self._deployment.apply()
         users.unlist(name)
-        self._rollout.apply()
+        self._deployment.apply()
         if not self._observer.dry_run:
             self._disconnect(name)
             self._mark("adding", name).unlink(missing_ok=True)
             begun.unlink()
-            click.echo(printable(f"Removed the user {name}."))
+        return RemoveUserResult(account if is_made else None)
 
-    def _readers(self, name: str, *, connected: bool) -> list[object]:
-        replicas = items(field(self._status, "replicas"))
-        return [one for one in replicas if field(one, "user") == name and field(one, "connected") is connected]
+    def _readers(self, name: str, *, connected: bool) -> list[Replica]:
+        return [one for one in self._status.replicas if one.user == name and one.connected is connected]
 
     def _may_serve_candidates(self, name: str) -> bool:
         """Return whether a candidate replicates as this user, or may do so when it returns."""
         user = self._users.users.get(name)
-        if field(self._status, "failover") == "off" or user is None or not UserOptions.of(user).can_replicate_all:
+        modes = {self._status.failover, self._files.config.source.failover.mode}  # the first release reports none
+        if modes == {"off"} or user is None or not UserOptions.of(user).can_replicate_all:
             return False
-        others = [one for one in items(field(self._status, "servers")) if field(one, "role") != "source"]
-        if others and all(field(one, "state") == "up" for one in others):
+        others = [one for one in self._status.servers if one.role != "source"]
+        if others and all(one.state == "up" for one in others):
             return bool(self._readers(name, connected=True))
         is_first = name == replication_user(self._files.shown(self._files.config.serve.users_file))
         return is_first or any(self._readers(name, connected=state) for state in (True, False))
 
     def _refuse_if_used(self, name: str) -> None:
         if readers := self._readers(name, connected=True):
-            problem = f"{name} is in use by {', '.join(str(field(one, 'id')) for one in readers)}"
+            problem = f"{name} is in use by {', '.join(one.id for one in readers)}"
             remedy = "Stop them or give them another user (see `kingbus replicas list`)"
         elif self._may_serve_candidates(name):
             problem, remedy = f"a failover candidate that is away may replicate as {name}", "Wait until it is back"
-        elif silent := items(field(self._status, "silent")):
-            problem, remedy = f"{', '.join(map(str, silent))} did not say whether {name} is in use", "Try again"
+        elif silent := self._status.silent:
+            problem, remedy = f"{', '.join(silent)} did not say whether {name} is in use", "Try again"
         else:
             return
         raise OperationError(f"{problem}. Nothing was changed. {remedy}, or add --force", Reason.IN_USE)
 
     def _disconnect(self, name: str) -> None:
         """End the user's dumps, which a node of an earlier release would keep."""
-        self._status = self._client.get("/v1/status")
+        self._status = self._client.status()
         for reader in self._readers(name, connected=True):
             with contextlib.suppress(RefusedError):  # its node has ended it meanwhile
-                self._client.send("DELETE", f"/v1/replicas/{quote(str(field(reader, 'id')), safe='')}")
+                self._client.disconnect_replica(reader.id)
 
     @contextlib.contextmanager
     def _source(self) -> Iterator[tuple[ServerPlan, Sequence[Address]]]:
         """Log in to the cluster's current source. Yield it, and the other servers that failover may promote."""
-        if self._client.stale or not (endpoint := field(self._status, "source", "endpoint")):
+        if self._client.stale or not (endpoint := self._status.source.endpoint):
             raise OperationError("the cluster cannot tell which server is its source. See `kingbus status`")
-        address, settings = Address.parse(str(endpoint), MYSQL_PORT), self._files.config.source
+        address, settings = Address.parse(endpoint, MYSQL_PORT), self._files.config.source
         candidates = [one for one in settings.servers if one != address and settings.failover.mode != "off"]
-        login = Login.read(self._defaults_file)
+        login = self._context.login
         with open_servers([address], login, self._observer, failover=False) as (source,), naming(address):
             yield source, candidates

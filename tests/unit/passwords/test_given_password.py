@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.cli.given_password import read_given_password
 from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.changes.given_password import read_given_password
 
 
 def test_password_is_read_as_an_editor_saved_it(tmp_path):

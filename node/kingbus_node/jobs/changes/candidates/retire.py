@@ -1,4 +1,4 @@
-"""Runs ``kingbus candidates retire``. Needs the ``node`` extra.
+"""The job ``kingbus candidates retire``.
 
 The server is closed to writes while the files still list it, so a kill never leaves one that is open and unwatched.
 """
@@ -6,14 +6,11 @@ The server is closed to writes while the files still list it, so a kill never le
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
-from pathlib import Path
-from urllib.parse import quote
+from collections.abc import Sequence
+from dataclasses import dataclass
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.cli.output import field, items
-from kingbus_node.cli.prepare import print_lines
-from kingbus_node.cli.running_cluster import ApiLookup
+from kingbus_node.api.failover import Candidate
 from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -22,33 +19,44 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.base import admin_settings
-from kingbus_node.jobs.changes.prepare import retirement
-from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster
-from kingbus_node.jobs.cluster_files.files import ClusterFiles
+from kingbus_node.jobs.changes.candidates import retired_server
+from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster, read_running_cluster
+from kingbus_node.jobs.cluster_files.location import Deployment
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import Address
 
 
-def retire(
-    client: AdminClient,
-    server: Address,
-    defaults_file: Path | None,
-    files: ClusterFiles,
-    apply: Callable[[], object],
-    observer: Observer,
-) -> bool:
-    """Retire the server, print the result, and return whether no work is left to the user. Raises what `provisioning`
-    reports, and ClickException.
-    """
-    settings, login, lookup = files.config.source, Login.read(defaults_file), ApiLookup(client)
+@dataclass(frozen=True, slots=True)
+class RetireCandidateRequest:
+    server: Address
+
+
+@dataclass(frozen=True, slots=True)
+class RetireCandidateResult:
+    was_listed: bool
+    is_replica: bool = False
+    candidates: Sequence[Address] = ()  # those that remain
+    work_left: Sequence[str] = ()  # if there is any, the nodes still watch the server, and the rest is unknown
+
+
+def retire_candidate(context: JobContext, request: RetireCandidateRequest) -> RetireCandidateResult:
+    """Remove a server from failover. Raises OperationError, ServerError, AdminError, ConfigError and OSError."""
+    with context.cluster.change(context.client, context.observer) as deployment:
+        return _retire(context, request.server, deployment)
+
+
+def _retire(context: JobContext, server: Address, deployment: Deployment) -> RetireCandidateResult:
+    client, observer, files = context.client, context.observer, deployment.files
+    settings, login = files.config.source, context.login
     if settings.failover.mode == "off":
         raise OperationError("the cluster has no failover, and so no candidates. For a replica, see `replicas forget`")
     polled = _check_role(client, server)
     is_listed = server in settings.servers or polled is not None
     users = list(dict.fromkeys((read_user(settings), read_user(admin_settings(settings)))))
     with contextlib.ExitStack() as stack:
-        session = _log_in(server, login, observer, must_answer=field(polled, "door") is not None)
-        cluster, is_alias = lookup.read(), False
+        session = _log_in(server, login, observer, must_answer=polled is not None and polled.door is not None)
+        cluster, is_alias = read_running_cluster(client), False
         if session is not None:
             stack.callback(session.close)
             if read_identity(session).name == cluster.view.source_identity.name:
@@ -58,52 +66,47 @@ def retire(
             elif is_listed:
                 session.lock_for_changes()  # from now on, it is not promoted
                 _check_role(client, server)
-                retirement.close(session, cluster.view, users)
+                retired_server.close(session, cluster.view, users)
         elif is_listed:
             _warn_if_open(server, cluster, observer)
         if server in settings.servers:
             observer.step(f"Remove {server} from the cluster's settings")
-            files.change_source(lambda section: retirement.remove_server(section, server, cluster.view.source))
-        if apply() and _check_role(client, server) is not None:  # it has named the nodes that the user must restart
-            print_lines(["Then run this command again."], dry_run=observer.dry_run)
-            return False
-        if (cluster := lookup.read()).view.source == server:
+            files.change_source(lambda section: retired_server.remove_server(section, server, cluster.view.source))
+        # It has named the nodes that the user must restart.
+        if deployment.apply() and _check_role(client, server) is not None:
+            return RetireCandidateResult(is_listed, work_left=["Then run this command again."])
+        if (cluster := read_running_cluster(client)).view.source == server:
             raise OperationError(f"{server} has become the source meanwhile. Promote another server, and it is retired")
-        is_replica = session is not None and retirement.is_replica(session, cluster.view)
+        is_replica = session is not None and retired_server.is_replica(session, cluster.view)
         if session is not None and is_replica:
-            retirement.release_replica(session)
+            retired_server.release_replica(session)
         else:
             _release_binlogs(client, server, session, cluster, observer)
         if session is not None or (is_listed and not is_alias):
-            for note in retirement.describe_leftovers(server, session, users, files.directory):
+            for note in retired_server.describe_leftovers(server, session, users, files.directory):
                 observer.note(note)
-    others = [str(one) for one in files.config.source.servers if one != cluster.view.source]
+    others = [one for one in files.config.source.servers if one != cluster.view.source]
     if not others:
         observer.note(
             f"Warning: no candidate is left, so {cluster.view.source} is not protected, and its commits still wait for "
             "the cluster. Run `kingbus candidates add`, or see docs/tasks/turn-failover-off.md."
         )
-    done = f"Retired {server}" if is_listed else f"{server} is no candidate"
-    lines = [f"{done}.{' It remains a replica.' if is_replica else ''} Candidates: {', '.join(others) or 'none'}."]
-    print_lines([] if observer.dry_run else lines, dry_run=False)
-    return True
+    return RetireCandidateResult(is_listed, is_replica, others)
 
 
-def _check_role(client: AdminClient, server: Address) -> object:
+def _check_role(client: AdminClient, server: Address) -> Candidate | None:
     """Refuse a server that is, or is needed as, the source. Return the leader's view of it, or None."""
-    primary = client.get("/v1/source/primary")
-    source = field(primary, "server")
+    primary = client.primary()
+    source = primary.server
     if source == str(server):
         raise _is_source(server)
-    if promotion := field(primary, "promotion"):
-        raise OperationError(f"a promotion is running ({promotion}). Wait for it", Reason.BUSY)
-    candidates = items(field(primary, "candidates"))
-    able = [field(one, "server") for one in candidates if field(one, "able")]
-    if field(primary, "open") is None and able == [str(server)]:
+    if primary.promotion:
+        raise OperationError(f"a promotion is running ({primary.promotion}). Wait for it", Reason.BUSY)
+    if primary.open is None and [one.server for one in primary.candidates if one.able] == [str(server)]:
         raise OperationError(
             f"the source {source} is unreachable, and only {server} can replace it. See `kingbus status`", Reason.IN_USE
         )
-    return next((one for one in candidates if field(one, "server") == str(server)), None)
+    return next((one for one in primary.candidates if one.server == str(server)), None)
 
 
 def _is_source(server: Address) -> OperationError:
@@ -145,11 +148,11 @@ def _release_binlogs(
     ids = {key.removeprefix("uuid:").replace("server_id:", "server-") for key in keys}
     addresses = resolve(server)
     for reader in cluster.readers:
-        if reader.id not in ids and (reader.host, reader.port) not in addresses:
+        if reader.id not in ids and (Address.parse(reader.host).host, reader.report_port) not in addresses:
             continue
-        if reader.is_connected:
+        if reader.connected:
             observer.note(f"The nodes still count it as connected. Later, run `kingbus replicas forget {reader.id}`.")
             continue
         observer.step(f"Keep no more binlogs for the replica {reader.id}")
         if not observer.dry_run:
-            client.send("DELETE", f"/v1/replicas/{quote(reader.id, safe='')}?away=true")
+            client.forget_replica(reader.id)

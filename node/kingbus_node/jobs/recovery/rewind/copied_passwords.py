@@ -8,14 +8,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable
 
-from kingbus_node.dbserver.dba.credentials import copy_passwords
+from kingbus_node.dbserver.dba.credentials import allowing_hashes, copy_passwords
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.credentials import read_credentials
-from kingbus_node.jobs.changes.passwords.accounts import allowing_hashes
-from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
 
 
@@ -34,7 +32,7 @@ def adopt_source_passwords(session: DbaSession, login: Login, source: Address, u
             names = " and ".join(dict.fromkeys(account.user for account in outdated))
             session.observer.step(f"Copy the source's present password of {names} to {session.address}")
             statements = [statement for account in outdated for statement in copy_passwords(session, account)]
-            run_while_read_only(session, *allowing_hashes(ServerPlan(session), statements))
+            run_while_read_only(session, *allowing_hashes(session.variables(), statements))
     except ServerError as error:  # most copies have the right passwords
         session.observer.note(
             f"Warning: the nodes' passwords on {session.address} may be out of date ({error}). If the leader cannot "

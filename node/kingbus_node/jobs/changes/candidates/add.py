@@ -1,4 +1,4 @@
-"""Runs ``kingbus candidates add``. Needs the ``node`` extra.
+"""The job ``kingbus candidates add``.
 
 The nodes learn of an empty server only once it is filled. So status never lists a half-made candidate, and with the
 first one, commits do not wait before they can be protected. Each step looks at the server and not at a record, so the
@@ -8,24 +8,15 @@ same command continues after a kill.
 from __future__ import annotations
 
 import contextlib
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
-import click
-
-from kingbus_node.api.client import AdminClient
-from kingbus_node.cli.job import running_job
-from kingbus_node.cli.output import field, items, printable
-from kingbus_node.cli.prepare import print_lines, work_left
-from kingbus_node.cli.running_cluster import ApiLookup
-from kingbus_node.cli.source_rejoin import exit_if_refused
+from kingbus_node.api.failover import Candidate, Primary
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.privileges import Job
@@ -34,19 +25,21 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError, read_channels
 from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.dbserver.markers import PROVISION_LOCK
-from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare
+from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare_servers
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
-from kingbus_node.jobs.cluster_files.files import ClusterFiles
+from kingbus_node.jobs.cluster_files.location import Deployment
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.inputs import read_origin, with_archive
+from kingbus_node.jobs.copies.inputs import find_account, read_origin, with_archive
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
-from kingbus_node.jobs.copies.logins import log_in
+from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.replica import NewReplica
-from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
+from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome, RejoinRequest, rejoin_server
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import polling
 
 _READY_TIMEOUT: Final = 60.0
 _POLL_INTERVAL: Final = 0.2
@@ -58,14 +51,32 @@ _COMMITS_WAIT: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class AdditionOptions:
+class AddCandidateRequest:
+    """`user`, `password_file` and `node_ca` are for the server's replication from the nodes."""
+
     server: Address
-    defaults_file: Path | None
     fill: FillOptions
-    mode: str | None
-    rejoin: str | None
-    replicas: Sequence[Address]
-    ignored_replicas: Sequence[str]
+    mode: str | None = None
+    rejoin: str | None = None
+    replicas: Sequence[Address] = ()
+    ignored_replicas: Sequence[str] = ()
+    user: str | None = None
+    password_file: Path | None = None
+    node_ca: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class AddCandidateResult:
+    work_left: Sequence[str]
+    is_ready: bool = False  # the leader says that the server can be promoted
+    protected_source: str | None = None
+    rejoin: RejoinOutcome | None = None  # if the server had to be pointed at the cluster; a refusal ends the job
+
+
+def add_candidate(context: JobContext, request: AddCandidateRequest) -> AddCandidateResult:
+    """Make a server a candidate, and wait until it can be promoted. Raises what `_Addition` does."""
+    with context.cluster.change(context.client, context.observer) as deployment:
+        return _Addition(context, request, deployment).run()
 
 
 class _Contents(Enum):
@@ -74,57 +85,47 @@ class _Contents(Enum):
     DATA = auto()
 
 
-class Addition:
-    """One run of the command. Methods raise what `provisioning` reports, and ClickException."""
+class _Addition:
+    """One run of the job. Methods raise OperationError, ServerError, AdminError, ConfigError and OSError."""
 
-    def __init__(
-        self,
-        client: AdminClient,
-        options: AdditionOptions,
-        observer: Observer,
-        find_account: Callable[[], ReplicationAccount],
-    ) -> None:
-        self._client, self._options, self._observer, self._find_account = client, options, observer, find_account
-        self._server = options.server
-        self._logins = [*map(Login.read, [options.defaults_file, *filter(None, [options.fill.source_defaults_file])])]
+    def __init__(self, context: JobContext, request: AddCandidateRequest, deployment: Deployment) -> None:
+        self._context, self._client, self._observer = context, context.client, context.observer
+        self._request, self._server = request, request.server
+        self._deployment, self._files = deployment, deployment.files
+        self._logins = read_logins(context, request.fill)
 
-    def run(self, files: ClusterFiles, apply: Callable[[], object]) -> bool:
-        """Return whether no work is left to the user."""
-        contents, is_dry = self._inspect(), self._observer.dry_run
-        if files.config.source.failover.mode == "off":
+    def run(self) -> AddCandidateResult:
+        contents = self._inspect()
+        if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
-        fill = None if contents is _Contents.DATA else self._check_copy_early(files)
-        if contents is _Contents.EMPTY and not is_dry:
-            first = self._prepare(files, lists_candidates=False)
-            files.reread()
-            if first.awaits_gtids or first.servers[1].has_work:
-                return self._stop(first)
-        if contents is not _Contents.DATA and not is_dry:
-            self._fill(fill or self._choose_copy(files), self._observer)
+        needs_fill = contents is not _Contents.DATA
+        fill = self._check_copy_early() if needs_fill else None
+        if needs_fill and not self._context.dry_run:
+            if contents is _Contents.EMPTY:
+                first = self._prepare(lists_candidates=False)
+                self._files.reread()
+                if first.awaits_gtids or first.servers[1].has_work:
+                    return _stopped(first)
+            self._fill(fill or self._choose_copy(), self._observer)
         # Also after a fill, which has replaced the server's accounts with those of a copy.
-        result = self._prepare(files, lists_candidates=True)
+        result = self._prepare(lists_candidates=True)
         if result.awaits_gtids or result.servers[1].option_lines:
-            return self._stop(result)
-        if contents is not _Contents.DATA and is_dry:
+            return _stopped(result)
+        if needs_fill and self._context.dry_run:  # its script prepares the server only once
             self._preview_fill(fill)
         # It names the nodes that the user must restart, and on every run those whose release cannot tell.
-        if apply() and self._find_listed(self._client.get("/v1/source/primary")) is None:
-            print_lines([_AGAIN], dry_run=is_dry)
-            return False
-        if contents is _Contents.DATA:
-            self._rejoin()
-        left = list(work_left(result, result.servers))
-        if not is_dry and not result.servers[1].has_work:
-            left += self._await_ready(expects_protection=not left)
-        print_lines(left, dry_run=is_dry)
-        return not left
+        if self._deployment.apply() and self._find_listed(self._client.primary()) is None:
+            return AddCandidateResult([_AGAIN])
+        rejoin = None if needs_fill else self._rejoin()
+        if rejoin is not None and rejoin.refusal is not None:
+            return AddCandidateResult([], rejoin=rejoin)
+        left = list(result.work_left())
+        if self._context.dry_run or result.servers[1].has_work:
+            return AddCandidateResult(left, rejoin=rejoin)
+        return replace(self._await_ready(left), rejoin=rejoin)
 
-    def _stop(self, result: PrepareResult) -> bool:
-        # The source's own lines would shut its applications out, as long as no cluster manages it.
-        servers = result.servers if result.awaits_gtids else result.servers[1:]
-        again = [] if result.awaits_gtids else [_AGAIN]
-        print_lines([*work_left(result, servers), *again], dry_run=self._observer.dry_run)
-        return False
+    def _find_account(self) -> ReplicationAccount:
+        return find_account(self._files, self._request.user, self._request.password_file, self._request.node_ca)
 
     @contextlib.contextmanager
     def _session(self, job: Job, observer: Observer) -> Iterator[DbaSession]:
@@ -167,8 +168,8 @@ class Addition:
                 Reason.SETTINGS,
             )
 
-    def _prepare(self, files: ClusterFiles, *, lists_candidates: bool) -> PrepareResult:
-        options = self._options
+    def _prepare(self, *, lists_candidates: bool) -> PrepareResult:
+        options = self._request
         with self._session(Job.INSPECT, self._observer) as session:
             own_login = session.login
         request = PrepareRequest(
@@ -182,11 +183,11 @@ class Addition:
             lists_candidates=lists_candidates,
             awaits_restarts=True,
         )
-        return prepare(request, files, self._logins[-1], ApiLookup(self._client), self._observer)
+        return prepare_servers(self._context, request, self._files, self._logins[-1])
 
     # An empty server
 
-    def _check_copy_early(self, files: ClusterFiles) -> FillOptions | None:
+    def _check_copy_early(self) -> FillOptions | None:
         """Refuse, before any change, what would keep the server from being filled. Return the options that fill it, or
         None if that can be decided only once it is prepared.
         """
@@ -194,17 +195,17 @@ class Addition:
         if read_cluster(self._client).by_position:  # a backup from before GTIDs are on is of no use afterwards
             return None
         try:
-            return self._choose_copy(files)
+            return self._choose_copy()
         except OperationError as error:
             if error.reason not in (Reason.SETTINGS, Reason.IN_USE):  # such as a server_id, which it is yet to get
                 raise
             return None
 
-    def _choose_copy(self, files: ClusterFiles) -> FillOptions:
+    def _choose_copy(self) -> FillOptions:
         """Return the options that fill the server, once they have passed all checks. Without a backup, the donor is the
         source: a candidate could not be promoted while it is being copied.
         """
-        fill, silent = with_archive(self._options.fill, files), Observer(dry_run=True)
+        fill, silent = with_archive(self._request.fill, self._files), Observer(dry_run=True)
         if not (fill.donor or fill.backup or fill.archive):
             try:
                 self._fill(fill, silent)
@@ -233,51 +234,46 @@ class Addition:
 
     # A server with data
 
-    def _rejoin(self) -> None:
+    def _rejoin(self) -> RejoinOutcome | None:
         """Point the server at the cluster, unless it reads from there already, or would lose errant transactions."""
-        options, cluster = self._options, read_cluster(self._client)
+        options, cluster = self._request, read_cluster(self._client)
         with self._session(Job.INSPECT, self._observer) as session:
             is_replica = replicates_from(session, cluster) and all(one.by_gtid for one in read_channels(session))
             if is_replica or cluster.errant_gtids(session, read_position(session)):
-                return
+                return None
         if self._observer.dry_run:  # the leader answers only for a server that it manages
             self._observer.step(f"Make sure that {self._server} replicates from the cluster by GTID")
-            return
+            return None
         fill = FillOptions(source_defaults_file=options.fill.source_defaults_file, nodes=options.fill.nodes)
-        with running_job(self._server, client=self._client, defaults_file=options.defaults_file) as context:
-            outcome = rejoin_server(context, RejoinRequest(self._server, fill, self._find_account()))
-        exit_if_refused(outcome)
-        click.echo(printable(outcome.describe(self._server)))
+        return rejoin_server(self._context, RejoinRequest(self._server, fill, self._find_account()))
 
-    def _await_ready(self, *, expects_protection: bool) -> list[str]:
-        """Wait for the leader's verdict, and print it. Return why it is not as it should be."""
+    def _await_ready(self, left: Sequence[str]) -> AddCandidateResult:
+        """Wait for the leader's verdict. While work is `left`, the source need not be protected."""
         self._observer.step(f"Wait until {self._server} can be promoted")
-        deadline = time.monotonic() + _READY_TIMEOUT
-        while True:
-            primary = self._client.get("/v1/source/primary")
-            problems = self._problems(primary, expects_protection=expects_protection)
-            if not problems or time.monotonic() > deadline or self._is_errant():
+        problems: list[str] = []
+        for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
+            primary = self._client.primary()
+            if not (problems := self._problems(primary, expects_protection=not left)):
+                return AddCandidateResult(left, is_ready=True, protected_source=None if left else primary.server)
+            if any(one.server == str(self._server) and one.errant_gtids for one in self._client.status().servers):
                 break
-            self._observer.check_interrupt(_POLL_INTERVAL)
-        if not problems:
-            protected = f", and {field(primary, 'server')} is protected" if expects_protection else ""
-            print_lines([f"{self._server} can be promoted{protected}."], dry_run=False)
-        return problems
+        return AddCandidateResult([*left, *problems])
 
-    def _is_errant(self) -> bool:
-        servers = items(field(self._client.get("/v1/status"), "servers"))
-        return any(field(one, "server") == str(self._server) and field(one, "errant_gtids") for one in servers)
+    def _find_listed(self, primary: Primary) -> Candidate | None:
+        return next((one for one in primary.candidates if one.server == str(self._server)), None)
 
-    def _find_listed(self, primary: object) -> object:
-        """Return the leader's view of the server, or None."""
-        candidates = items(field(primary, "candidates"))
-        return next((one for one in candidates if field(one, "server") == str(self._server)), None)
-
-    def _problems(self, primary: object, *, expects_protection: bool) -> list[str]:
-        name, source = str(self._server), field(primary, "server")
+    def _problems(self, primary: Primary, *, expects_protection: bool) -> list[str]:
+        name = self._server
         if (listed := self._find_listed(primary)) is None:
             return [f"The leader does not list {name} yet. See `kingbus status`."]
-        if not field(listed, "able"):
-            return [f"{name} is listed, but {reason}." for reason in items(field(listed, "reasons"))]
-        reasons = items(field(primary, "protected", "reasons")) if expects_protection else []
-        return [f"{name} can be promoted, but {source} is not protected: {reason}." for reason in reasons]
+        if not listed.able:
+            return [f"{name} is listed, but {reason}." for reason in listed.reasons]
+        reasons = primary.protected.reasons if expects_protection else ()
+        return [f"{name} can be promoted, but {primary.server} is not protected: {reason}." for reason in reasons]
+
+
+def _stopped(result: PrepareResult) -> AddCandidateResult:
+    if result.awaits_gtids:
+        return AddCandidateResult(list(result.work_left()))
+    # The source's own lines would shut its applications out, as long as no cluster manages it.
+    return AddCandidateResult([*result.work_left(on_source=False), _AGAIN])

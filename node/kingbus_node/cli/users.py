@@ -1,4 +1,4 @@
-"""The options of ``kingbus users``, and its list."""
+"""``kingbus users``: adds, lists and removes the users that replicas and CDC tools log in with."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE, defaults_file_option, directory_option
-from kingbus_node.cli.output import Format, Report, field, items, output_option, show, text
+from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text
 
 if TYPE_CHECKING:
     from kingbus_node.binlog.filtering.tables import TableFilter
@@ -61,6 +61,7 @@ def users() -> None:
 @directory_option
 @defaults_file_option
 @_dry_run_option
+@output_option
 @with_client
 def add_user(
     client: AdminClient,
@@ -78,6 +79,7 @@ def add_user(
     directory: Path,
     defaults_file: Path | None,
     dry_run: bool,
+    form: Format,
 ) -> None:
     """Add a user to all nodes, and with --query-as its account to the source.
 
@@ -85,7 +87,8 @@ def add_user(
     interruption, or to extend the account's grants to new tables. Only --query-as needs an administrator's login.
     """
     with needs_node_extra():
-        from kingbus_node.cli.users import changes
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.users import changes
         from kingbus_node.jobs.changes.users.entries import READER_PRIVILEGES, UserOptions
         from kingbus_node.serve.sql.privileges import Privilege, privileges_of
     if query_as_password_file and not query_as:
@@ -97,9 +100,14 @@ def add_user(
         raise click.BadParameter(problem, param_hint="--privilege") from None
     tables = _table_filter(include, exclude, views_and_triggers=not no_views_and_triggers)
     options = UserOptions(granted, require_tls, uncompress_events, tables, query_as)
-    request = changes.AddRequest(name, options, password_file, query_as_password_file, replace)
-    with changes.changing_users(client, directory, defaults_file, dry_run=dry_run) as change:
-        change.add(request)
+    request = changes.AddUserRequest(name, options, password_file, query_as_password_file, replace)
+    with running_job(
+        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
+    ) as context:
+        file = changes.add_user(context, request).password_file
+    if not dry_run:
+        message = f"The nodes have the user {name}. Its password is in {file}."
+        print_result({"user": name, "password_file": str(file), "query_as": query_as}, form, printable(message))
 
 
 def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_triggers: bool) -> TableFilter | None:
@@ -123,18 +131,30 @@ def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_t
 @directory_option
 @defaults_file_option
 @_dry_run_option
+@output_option
 @with_client
 def remove_user(
-    client: AdminClient, name: str, force: bool, directory: Path, defaults_file: Path | None, dry_run: bool
+    client: AdminClient,
+    name: str,
+    force: bool,
+    directory: Path,
+    defaults_file: Path | None,
+    dry_run: bool,
+    form: Format,
 ) -> None:
     """Remove a user from all nodes, and end its connections.
 
     If `kingbus users add` has created its account on the source, and no other user has that account, it is dropped.
     """
     with needs_node_extra():
-        from kingbus_node.cli.users import changes
-    with changes.changing_users(client, directory, defaults_file, dry_run=dry_run) as change:
-        change.remove(name, force=force)
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.users import changes
+    with running_job(
+        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
+    ) as context:
+        account = changes.remove_user(context, changes.RemoveUserRequest(name, force)).dropped_account
+    if not dry_run:
+        print_result({"user": name, "dropped_account": account}, form, printable(f"Removed the user {name}."))
 
 
 @users.command("list")
@@ -143,12 +163,12 @@ def remove_user(
 def list_users(directory: Path, form: Format) -> None:
     """List the users in the cluster's directory, with their filters and their accounts on the source."""
     with needs_node_extra():
-        from kingbus_node.cli.job import provisioning
+        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.users.entries import ClusterUsers
-        from kingbus_node.jobs.cluster_files.files import ClusterFiles
-    with provisioning(directory, dry_run=False):
-        listed = [_describe(user) for user in ClusterUsers(ClusterFiles(directory)).users.values()]
-    show(listed, form, _report)
+    with running_job(directory=directory) as context:
+        listed = ClusterUsers(context.cluster.files()).users.values()
+    columns = ("name", "include", "exclude", "query as", "privileges", "options")
+    show([_describe(user) for user in listed], form, lambda _: Report().table(columns, [_row(user) for user in listed]))
 
 
 def _describe(user: User) -> dict[str, object]:
@@ -169,25 +189,22 @@ def _describe(user: User) -> dict[str, object]:
     }
 
 
-def _report(listed: object) -> Report:
-    def joined(user: object, *path: str) -> str:
-        return text(", ".join(map(str, items(field(user, *path)))))
+def _row(user: User) -> list[str]:
+    from kingbus_node.jobs.changes.users.entries import privilege_names
 
-    def options(user: object) -> str:
-        names = [name for name in ("require_tls", "uncompress_events") if field(user, name)]
-        names += [name for name in ("trust_statements", "skip_gtids") if field(user, "tables", name)]
-        names += ["no views and triggers"] if field(user, "tables", "views_and_triggers") is False else []
-        return text(", ".join(names))
-
-    rows = [
-        [
-            text(field(user, "user")),
-            joined(user, "tables", "include") if field(user, "tables") else "(no filter)",
-            joined(user, "tables", "exclude"),
-            text(field(user, "query_as")),
-            joined(user, "privileges"),
-            options(user),
-        ]
-        for user in items(listed)
+    tables = user.tables
+    options = {
+        "require_tls": user.require_tls,
+        "uncompress_events": user.uncompress_events,
+        "trust_statements": tables and tables.trust_statements,
+        "skip_gtids": tables and tables.skip_gtids,
+        "no views and triggers": tables and not tables.views_and_triggers,
+    }
+    return [
+        text(user.user),
+        text(", ".join(tables.include)) if tables else "(no filter)",
+        text(tables and ", ".join(tables.exclude)),
+        text(user.query_as and user.query_as.user),
+        text(", ".join(privilege_names(user.privileges))),
+        text(", ".join(name for name, is_set in options.items() if is_set)),
     ]
-    return Report().table(("name", "include", "exclude", "query as", "privileges", "options"), rows)

@@ -1,1 +1,0 @@
-"""``kingbus users``: adds, lists and removes the users that replicas and CDC tools log in with."""

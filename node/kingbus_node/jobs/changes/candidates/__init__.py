@@ -1,0 +1,1 @@
+"""``kingbus candidates``: adds a failover candidate to a running cluster, or retires one."""

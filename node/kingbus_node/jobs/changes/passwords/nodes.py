@@ -1,0 +1,102 @@
+"""The running nodes, as a change of their secrets needs them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from http import HTTPStatus
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError, RefusedError
+from kingbus_node.api.replicas import Replica
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.jobs.cluster_files.apply.rollout import UnreachedHostsError
+from kingbus_node.jobs.cluster_files.location import Deployment
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+
+_STATUS_ATTEMPTS: Final = 5  # a busy node can miss the 1.5 s in which another one expects its readers
+
+
+class KnownReaders(NamedTuple):
+    known: Sequence[Replica]  # the replicas and CDC tools that the nodes serve, or remember
+    silent: Sequence[str]  # the nodes that have not reported theirs
+
+
+def describe_readers(readers: Sequence[Replica]) -> str:
+    names = (f"{one.id} from {Address.parse(one.host).host}{'' if one.connected else ' (away)'}" for one in readers)
+    return ", ".join(dict.fromkeys(names))
+
+
+class RunningNodes:
+    """The cluster whose secrets change. In a dry run, no method changes anything. Methods raise OperationError and
+    AdminError.
+    """
+
+    def __init__(self, deployment: Deployment, observer: Observer, *, force: bool) -> None:
+        self._deployment, self._observer, self._force = deployment, observer, force
+        self.files, self.old_nodes = deployment.files, deployment.old_nodes
+        self.missed: set[str] = set()
+        """The hosts that `force` has gone on without."""
+
+    def apply(self) -> None:
+        """Write the changes of `files`, and return when the nodes use them."""
+        try:
+            self._deployment.apply()
+        except UnreachedHostsError as error:
+            if not self._force:
+                problem = "\n".join(error.hosts.values())
+                raise OperationError(f"{problem}\nRun the same command again when it is back") from error
+            self.missed.update(error.hosts)
+
+    def view(self) -> ClusterView:
+        return read_cluster(self._client())
+
+    def servers(self) -> list[Address]:
+        """Return the servers that the nodes log in to, the current source first."""
+        source, settings = self._client().source(), self.files.config.source
+        stored = [Address.parse(one, MYSQL_PORT) for one in source.settings.endpoints]
+        current = Address.parse(source.status.endpoint, MYSQL_PORT) if source.status.endpoint else stored[0]
+        return list(dict.fromkeys((current, *(stored if settings.failover.mode == "off" else settings.servers))))
+
+    def readers(self) -> KnownReaders:
+        status, attempts = self._client().status(disconnected=True), 1
+        while status.silent and not self._force and attempts < _STATUS_ATTEMPTS:
+            status, attempts = self._client().status(disconnected=True), attempts + 1
+        # A reader can have several connections.
+        readers = {(one.id, one.user, one.connected, one.old_password): one for one in status.replicas}
+        return KnownReaders(list(readers.values()), status.silent)
+
+    def disconnect(self, reader: Replica) -> None:
+        if self._observer.dry_run:
+            return
+        try:
+            self._client().disconnect_replica(reader.id)
+        except RefusedError as error:
+            if error.status != HTTPStatus.NOT_FOUND:  # it has left meanwhile
+                raise
+
+    def check_token(self, file: Path) -> None:
+        """Raise AdminError unless each node accepts the token in the file."""
+        for client in self._deployment.clients().values():
+            client.at(client.url, self.files.shown(file)).status(local=True)
+
+    def warn_of_checks_with_token(self) -> None:
+        for name, client in self._deployment.clients().items():
+            with contextlib.suppress(AdminError):
+                if not client.can_route():  # that came with the release whose checks ignore the token
+                    self._observer.note(
+                        f"Warning: {name} is of a release that needs the admin token for HAProxy's checks. If you use "
+                        "HAProxy, give it the new token at once, or it shuts applications out."
+                    )
+
+    def _client(self) -> AdminClient:
+        """Return a client of a node that is in contact with the cluster, with the token that is current now."""
+        for client in self._deployment.clients().values():
+            with contextlib.suppress(AdminError):
+                if client.status(local=True).leader and not client.stale:
+                    return client
+        raise OperationError("no node is in contact with a leader. Run the same command again when one is")
