@@ -71,6 +71,12 @@ def split_pattern(text: str) -> tuple[str | None, str]:
     return match[1], match[2]
 
 
+def with_database(text: str) -> str:
+    """Return a pattern in the form that a filter stores: ``orders`` becomes ``*.orders``. Raises ValueError."""
+    database, table = split_pattern(text)
+    return f"{database or '*'}.{table}"
+
+
 def _regex(part: str) -> str:
     if part.startswith("`"):
         return re.escape(part[1:-1].replace("``", "`"))

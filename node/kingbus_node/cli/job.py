@@ -37,11 +37,14 @@ _LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go
 
 class Progress(Observer):
     """Prints steps and progress to standard error, and turns Ctrl-C into an error that ends with `again`. A dry run
-    prints an SQL script to standard output instead, with the steps as comments.
+    prints an SQL script to standard output instead, with the steps as comments, unless `script` is false.
     """
 
-    def __init__(self, stop_signal: ShutdownSignal, *, dry_run: bool = False, again: str = AGAIN) -> None:
+    def __init__(
+        self, stop_signal: ShutdownSignal, *, dry_run: bool = False, again: str = AGAIN, script: bool = True
+    ) -> None:
         super().__init__(dry_run=dry_run)
+        self.prints_script = dry_run and script
         self._signal, self._again = stop_signal, again
         self._is_terminal = sys.stderr.isatty()
         self._what = ""
@@ -54,7 +57,7 @@ class Progress(Observer):
 
     def note(self, text: str) -> None:
         self.clear()
-        if self.dry_run:
+        if self.prints_script:
             click.echo(f"-- {output.printable(text)}")
         else:
             click.echo(output.printable(text), err=True)
@@ -93,14 +96,14 @@ class Progress(Observer):
 
 
 @contextlib.contextmanager
-def provisioning(server: object, *, dry_run: bool, again: str = AGAIN) -> Iterator[Progress]:
+def provisioning(server: object, *, dry_run: bool, again: str = AGAIN, script: bool = True) -> Iterator[Progress]:
     """Yield the observer of a command that works on `server`, and turn its failures into exit code 1. The cause of the
     ClickException is the original error.
     """
     logging_setup.configure("warning", "text")
     try:
         with catch_shutdown_signals() as stop_signal:
-            observer = Progress(stop_signal, dry_run=dry_run, again=again)
+            observer = Progress(stop_signal, dry_run=dry_run, again=again, script=script)
             try:
                 yield observer
             except OperationError as error:
@@ -115,7 +118,7 @@ def provisioning(server: object, *, dry_run: bool, again: str = AGAIN) -> Iterat
         raise click.ClickException(output.printable(f"{where}{error}{advice}")) from error
     except (OperationError, AdminError, ConfigError, StoreError, OSError) as error:
         raise click.ClickException(output.printable(str(error), lines=True)) from error
-    if dry_run:
+    if observer.prints_script:
         click.echo("-- This was a dry run: nothing was changed.")
 
 
@@ -131,9 +134,12 @@ def running_job(
     dry_run: bool = False,
     yes: bool = False,
     again: str = AGAIN,
+    script: bool = True,
 ) -> Iterator[JobContext]:
-    """Yield the context of a job, from the options of the same names. Errors of a server are about `server`."""
-    with provisioning(server, dry_run=dry_run, again=again) as observer:
+    """Yield the context of a job, from the options of the same names. Errors of a server are about `server`. Without
+    `script`, the command prints the result of a dry run itself.
+    """
+    with provisioning(server, dry_run=dry_run, again=again, script=script) as observer:
         yield JobContext(
             cluster=LOCATION.get()(directory or default_directory(), config),
             client=client or AdminClient([DEFAULT_URL]),

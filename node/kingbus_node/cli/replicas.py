@@ -12,7 +12,6 @@ import click
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.replicas import Replica
-from kingbus_node.binlog.table_names import split_pattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
@@ -28,6 +27,7 @@ from kingbus_node.cli.output import (
     size,
     text,
 )
+from kingbus_node.cli.table_option import table_option
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 
@@ -108,22 +108,10 @@ def add(
     print_result(result | (report or FillReport()).to_json(), form, "\n".join(map(printable, lines)))
 
 
-def _check_patterns(_context: click.Context, _option: click.Parameter, patterns: Sequence[str]) -> Sequence[str]:
-    try:
-        for pattern in patterns:
-            split_pattern(pattern)
-    except ValueError as error:
-        raise click.BadParameter(str(error)) from error
-    return patterns
-
-
 @replicas.command("verify")
 @click.argument("server", metavar="HOST:PORT", type=ServerAddress())
 @click.option("--against", type=ServerAddress(), help="Compare with this server instead of the source.")
-@click.option(
-    "--table", "tables", metavar="PATTERN", multiple=True, callback=_check_patterns,
-    help="Only this table: shop.orders, 'shop.*', or orders in any database. * is the only wildcard. Repeatable.",
-)  # fmt: skip
+@table_option("Only this table")
 @defaults_file_option
 @click.option(
     "--source-defaults-file", metavar="FILE", type=FILE,

@@ -16,6 +16,7 @@ import click
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.options import DIR, FILE, archive_option, config_option, defaults_file_option
+from kingbus_node.cli.table_option import table_option
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util.files import whole_file
 
@@ -43,13 +44,7 @@ _PORT: Final = 3307
     metavar="FILE:POSITION",
     help="Stop at this binlog position: before the transaction that starts there. It needs no GTIDs.",
 )
-@click.option(
-    "--table",
-    "tables",
-    metavar="PATTERN",
-    multiple=True,
-    help="Restore only these tables, such as shop.orders or 'shop.*', into an empty server. Can be repeated.",
-)
+@table_option("Restore only this table, into an empty server")
 @click.option("--skip-gtid", metavar="GTID", multiple=True, help="Leave this transaction out. Can be repeated.")
 @click.option(
     "--backup",

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from kingbus_node.api.client import AdminClient
+from kingbus_node.binlog.table_names import with_database
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE, defaults_file_option, directory_option
@@ -37,7 +38,7 @@ def users() -> None:
 @click.argument("name", type=_name)
 @click.option(
     "--include", metavar="PATTERN", multiple=True,
-    help="Send only the changes of these tables: shop.orders or 'shop.*'. * is the only wildcard. Repeatable.",
+    help="Send only the changes of these tables: shop.orders, 'shop.*', or orders in any database. Repeatable.",
 )  # fmt: skip
 @click.option("--exclude", metavar="PATTERN", multiple=True, help="Hide these tables, even if included. Repeatable.")
 @click.option("--no-views-and-triggers", is_flag=True, help="With a filter, withhold all views and triggers.")
@@ -120,6 +121,8 @@ def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_t
         return None
     try:
         "".join((*include, *exclude)).encode()
+        if include:  # but --exclude hr must stay an error: as *.hr, it would give the database hr away
+            patterns["include"] = [with_database(pattern) for pattern in include]
         return TableFilter.parse({**patterns, "views_and_triggers": views_and_triggers})
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--include or --exclude") from None

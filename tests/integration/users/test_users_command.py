@@ -127,7 +127,7 @@ def test_user_pages(pool, tmp_path, shells):
     assert not [secret for secret in secrets if secret in printed + logged]
 
     source.sql("GRANT SELECT ON shop.card_numbers TO PUBLIC")
-    assert "shop.card_numbers" in refused(reader, "kingbus users add few --include shop.orders --query-as few")
+    assert "shop.card_numbers" in refused(reader, "kingbus users add few --include orders --query-as few")
 
     with closing(log_in(shell, "cdc")) as session:
         reader.type("kingbus users remove cdc")

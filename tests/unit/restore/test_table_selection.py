@@ -114,11 +114,20 @@ def test_foreign_keys_at_the_target_are_named() -> None:
     assert select(history).ties == ["d.t refers to d.a", "d.z refers to d.t (its updates cascade)"]
 
 
+def test_pattern_without_a_database_matches_in_every_one_of_the_user() -> None:
+    selection = select(["CREATE TABLE e.t (id INT)", "CREATE TABLE mysql.t (id INT)"], "t")
+    assert selection.kept == [TableName("d", "t"), TableName("e", "t")]
+    assert selection.key == select([], "*.t").key
+
+
+def test_name_with_a_space_needs_no_backticks() -> None:
+    assert select(["CREATE TABLE `my table` (id INT)"], "d.my table").kept == [TableName("d", "my table")]
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
         (["--table", "shop.orders"], "--table needs --into"),
-        (["--into", "127.0.0.1:1", "--table", "orders"], "expected DATABASE.TABLE"),
         (["--into", "127.0.0.1:1", "--table", "a.b,a.c"], "expected DATABASE.TABLE"),
         (["--into", "127.0.0.1:1", "--table", "`mysql`.user"], "the server's own"),
     ],

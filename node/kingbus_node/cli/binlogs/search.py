@@ -17,6 +17,7 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE, archive_option
 from kingbus_node.cli.output import printable, size, utc
+from kingbus_node.cli.table_option import table_option
 from kingbus_node.cli.times import parse_range
 
 if TYPE_CHECKING:
@@ -29,10 +30,7 @@ _SECOND: Final = 1_000_000
 
 
 @click.command()
-@click.option(
-    "--table", "tables", metavar="PATTERN", multiple=True,
-    help="Only this table: shop.orders, 'shop.*', or orders in any database. * is the only wildcard. Repeatable.",
-)  # fmt: skip
+@table_option("Only this table")
 @click.option(
     "--type", "kinds", type=click.Choice([kind.value for kind in ChangeKind], case_sensitive=False), multiple=True,
     help="Only this kind of change. TRUNCATE and DROP are ddl. Repeatable.",
@@ -85,7 +83,7 @@ def search(
     )
     if path is not None and any(typed):
         raise click.UsageError("give only one of --admin, to search a cluster, and --config, to search its archive")
-    patterns = [table_pattern(table) for table in tables]
+    patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]  # the binlog lacks that setting
     since, end = (None if at is None else round(at * _SECOND) for at in parse_range(when, until))
     with needs_node_extra():
         from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
@@ -121,14 +119,6 @@ def search(
         _tell("In --table, % is an ordinary character. The wildcard is *.")
     if gaps:
         raise click.ClickException("the list may be incomplete, because part of the range could not be searched")
-
-
-def table_pattern(table: str) -> TablePattern:
-    """Parse a value of --table. Raises BadParameter."""
-    try:
-        return TablePattern.parse(table, ignore_case=True)  # the binlog does not have lower_case_table_names
-    except ValueError as error:
-        raise click.BadParameter(str(error), param_hint="--table") from error
 
 
 @contextmanager

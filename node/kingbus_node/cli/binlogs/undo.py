@@ -8,20 +8,18 @@ from pathlib import Path
 import click
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.cli.binlogs.search import table_pattern
+from kingbus_node.binlog.table_names import TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, output_option
+from kingbus_node.cli.table_option import table_option
 from kingbus_node.util.addresses import Address
 
 
 @click.command()
 @click.argument("transactions", metavar="GTID...", nargs=-1, required=True)
-@click.option(
-    "--table", "tables", metavar="PATTERN", multiple=True,
-    help="Undo only the changes to this table: shop.orders, 'shop.*', or orders in any database. Repeatable.",
-)  # fmt: skip
+@table_option("Undo only the changes to this table")
 @defaults_file_option
 @click.option(
     "--source", type=ServerAddress(), help="Where this machine reaches the source, if not at the nodes' address for it."
@@ -68,7 +66,7 @@ def undo(
     """
     if dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it takes no --output")
-    patterns = [table_pattern(table) for table in tables]
+    patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]
     with needs_node_extra():
         from kingbus_node.cli.binlogs import undo_run
         from kingbus_node.jobs.recovery.undo.run import UndoOptions

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Protocol
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.config.loader import load_archive_config
+from kingbus_node.config.loader import configured_servers, load_archive_config
 from kingbus_node.config.schema import ArchiveReaderConfig
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
@@ -53,6 +53,9 @@ class ClusterLocation(Protocol):
         nothing. Also raises AdminError.
         """
 
+    def managed_servers(self) -> tuple[Address, ...]:
+        """Return the sources and candidates that the configuration names."""
+
 
 @dataclass(frozen=True, slots=True)
 class ClusterDirectory:
@@ -65,10 +68,16 @@ class ClusterDirectory:
         return ClusterFiles(self.path)
 
     def archive_config(self) -> ArchiveReaderConfig | None:
+        return None if (file := self._configuration()) is None else load_archive_config(file)
+
+    def managed_servers(self) -> tuple[Address, ...]:
+        return () if (file := self._configuration()) is None else configured_servers(file)
+
+    def _configuration(self) -> Path | None:
         if self.node_file is not None:
-            return load_archive_config(self.node_file)
+            return self.node_file
         files = self.files()
-        return load_archive_config(files.home / CONFIGURATION) if files.exists else None
+        return files.home / CONFIGURATION if files.exists else None
 
     def change(
         self, client: AdminClient, observer: Observer, *, require_all: bool = True

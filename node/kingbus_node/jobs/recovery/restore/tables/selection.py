@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.binlog.filtering.tables import AllowedTables, ReplayFilter, TableFilter
-from kingbus_node.binlog.table_names import ANY_TABLE, TableName, TablePattern, split_pattern
+from kingbus_node.binlog.table_names import ANY_TABLE, TableName, TablePattern, split_pattern, with_database
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dialect import quote_table
@@ -21,7 +21,7 @@ _MAX_ADDED: Final = 1000  # tables; a filter tries each pattern on each new name
 
 def parse_patterns(patterns: Sequence[str]) -> ReplayFilter:
     """Return the filter that allows the tables of ``--table``. Raises ValueError."""
-    include = TableFilter.parse({"include": sorted(set(patterns))}).include
+    include = tuple(sorted(set(map(with_database, patterns))))
     for pattern in include:
         if (database := (split_pattern(pattern)[0] or "").strip("`")).lower() in SYSTEM_SCHEMAS:
             raise ValueError(f"{pattern!r}: the database {database} is the server's own. {WHOLE_SERVER}")
