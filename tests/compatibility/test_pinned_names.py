@@ -16,6 +16,7 @@ from unit.admin.fakes import FakeCommands, FakeNode
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import document
 from kingbus_node.admin.server import AdminServer
+from kingbus_node.api.verification import Corruption, Report
 from kingbus_node.archive import format as archive_format
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.dbserver.semi_sync_dumps import _lock_names
@@ -23,7 +24,6 @@ from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.store.verify import Corruption, Report
 
 SCHEMAS = Path(__file__).parent / "data" / "openapi-schemas.txt"
 

@@ -4,16 +4,17 @@ know.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from http import HTTPStatus
 from typing import Final, TypeVar, cast
 from urllib.parse import quote, urlencode
 
+from kingbus_node.api import verification
 from kingbus_node.api.binlogs import ArchiveStatus, Binlog, BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Member, Status
 from kingbus_node.api.connection import AdminConnection, AdminError, RefusedError
-from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
+from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
 from kingbus_node.api.replicas import Serving
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.util.typed_json import decode
@@ -148,6 +149,13 @@ class AdminClient(AdminConnection):
         body = {"server": server, "identity": identity, "server_id": server_id}
         return self._typed(RejoinCheck, self._command("POST", "/v1/source/rejoin/check", body))
 
+    def saved_errant(self) -> Sequence[SavedErrant]:
+        """Return this part of the status, to which `last_json` is reduced too."""
+        self.last_json = self._typed(dict, self.get("/v1/status?local=true")).get("saved_errant")
+        if self.last_json is None:
+            raise AdminError("this node is of an earlier release: name another one with --admin")
+        return self._list(SavedErrant, self.last_json)
+
     def download_errant(self, file_id: str) -> Download:
         return self.stream(f"/v1/source/errant/{_segment(file_id)}", COMMAND_TIMEOUT)
 
@@ -170,8 +178,9 @@ class AdminClient(AdminConnection):
 
     # Binlogs, the log and the archive
 
-    def binlogs(self) -> Sequence[Binlog]:
-        return self._list(Binlog, self.get("/v1/binlogs", COMMAND_TIMEOUT))
+    def binlogs(self, seconds: float | None = COMMAND_TIMEOUT) -> Sequence[Binlog]:
+        """`seconds` is the timeout. None selects the client's own, which gives up sooner on a node that hangs."""
+        return self._list(Binlog, self.get("/v1/binlogs", seconds))
 
     def find_gtid(self, gtid: str) -> BinlogPosition:
         return self._find({"gtid": gtid})
@@ -185,19 +194,31 @@ class AdminClient(AdminConnection):
         path = f"/v1/binlogs/find?{urlencode(query, quote_via=quote)}"
         return self._typed(BinlogPosition, self.get(path, COMMAND_TIMEOUT))
 
-    def download_binlog(self, file: str, start: int = 4) -> Download:
-        """Download a file's header, and its events from the position `start` on."""
-        return self.stream(binlog_path(file, start), COMMAND_TIMEOUT)
+    def download_binlog(self, file: str, start: int = 4, seconds: float | None = COMMAND_TIMEOUT) -> Download:
+        """Download a file's header, and its events from the position `start` on. `seconds` is as for `binlogs`."""
+        return self.stream(binlog_path(file, start), seconds)
 
     def purge(
         self, to: str | None, before: float | None, *, dry_run: bool = False, keep_archived: bool = False
     ) -> PurgeResult:
-        body = {"to": to, "before": before, "dry_run": dry_run} | ({"keep_archived": True} if keep_archived else {})
+        flags = {"dry_run": dry_run, "keep_archived": keep_archived}  # earlier releases refuse them even if false
+        body = {"to": to, "before": before} | {name: True for name, is_set in flags.items() if is_set}
         return self._typed(PurgeResult, self._command("POST", "/v1/binlogs/purge", body))
 
-    def verify_log(self, seconds: float) -> Iterator[object]:
-        """Yield lines of progress, and then the report. `seconds` is the timeout for each."""
-        return self.lines("POST", "/v1/verify", seconds)
+    def verify_log(self, seconds: float, progress: Callable[[int, int], None]) -> verification.Report:
+        """Call `progress` with the checked and the total bytes. `seconds` is the timeout between two calls."""
+        report = None
+        for line in self.lines("POST", "/v1/verify", seconds):
+            match line:
+                case {"checked": int(checked), "total": int(total)}:
+                    progress(checked, total)
+                case {"error": error}:
+                    raise AdminError(f"{self.url}: {error}")
+                case _:
+                    report = self.last_json = line
+        if report is None:
+            raise AdminError(f"{self.url}: the response was cut short")
+        return self._typed(verification.Report, report)
 
     def repair(self, segment: str, seconds: float) -> RepairResult:
         return self._typed(RepairResult, self.send("POST", "/v1/verify/mend", {"segment": segment}, seconds))

@@ -4,27 +4,25 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from urllib.parse import quote
+from functools import partial
 
 import click
 
-from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.cluster import BootstrapResult, Member
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.options import archive_option
-from kingbus_node.cli.output import Format, Report, field, items, number, output_option, print_result, show, text
+from kingbus_node.cli.output import Format, Report, output_option, print_result, show, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port
 
 MEMBER_COLUMNS = ("member", "address", "role", "durable up to", "connected", "priority", "admin")
 
 
-def member_row(member: object) -> list[str]:
-    """Format a member of ``GET /v1/status`` as a row of ``MEMBER_COLUMNS``."""
-    names = ("name", "address", "role", "match_index", "connected", "priority", "admin")
-    row = [text(field(member, name)) for name in names]
-    row[3] = text(field(member, "match_index") or None)  # 0 means that the leader has not heard from it yet
-    if field(member, "joining") is True:
-        row[2] += ", joining"
-    return row
+def member_row(member: Member) -> list[str]:
+    """Format a member as a row of ``MEMBER_COLUMNS``."""
+    role = member.role + (", joining" if member.joining else "")
+    durable = member.match_index or None  # 0 means that the leader has not heard from it yet
+    return [*map(text, (member.name, member.address, role, durable, member.connected, member.priority, member.admin))]
 
 
 @click.command()
@@ -61,28 +59,26 @@ def init(
         raise click.UsageError(f"--force-new-cluster cannot be combined with {other}")
     if archive is not None and not from_archive:
         raise click.UsageError("--archive requires --from-archive")
-    body: dict[str, object] = {"from_this_log": True} if force_new_cluster else {"voters": voters or 1}
-    if from_archive:
-        body |= {"from_archive": True, "archive": archive}
     client.refuse_if_cluster_exists()
     client.use_first_node()
-    path = "/v1/init?progress=true" if from_archive else "/v1/init"
+    bootstrap = partial(
+        client.bootstrap, voters or 1, force_new_cluster=force_new_cluster, from_archive=from_archive, archive=archive
+    )
     shown = ""
-    while field(response := client.send("POST", path, body, COMMAND_TIMEOUT), "fetching"):
+    while (result := bootstrap()).fetching:
         if not shown:
             click.echo("The node is reading the archive. It continues if you interrupt this command.", err=True)
-        step = text(field(response, "progress") or "still reading the archive")
+        step = text(result.progress or "still reading the archive")
         if step != shown:
             click.echo(f"{time.strftime('%H:%M:%S')} {step}", err=True)
         shown = step
-    show(response, form, _bootstrap_report)
+    show(client.last_json, form, lambda _: _bootstrap_report(result))
 
 
-def _bootstrap_report(response: object) -> Report:
-    report = Report()
-    report.pairs({"Cluster": text(field(response, "cluster_id")), "Incarnation": text(field(response, "disk"))})
-    for warning in items(field(response, "warnings")):
-        report.pairs({"Warning": text(warning)})
+def _bootstrap_report(result: BootstrapResult) -> Report:
+    report = Report().pairs({"Cluster": text(result.cluster_id), "Incarnation": text(result.disk)})
+    for warning in result.warnings:
+        report.pairs({"Warning": warning})
     return report
 
 
@@ -96,11 +92,12 @@ def members() -> None:
 @with_client
 def list_members(client: AdminClient, form: Format) -> None:
     """List the members of the cluster, as the leader sees them."""
-    show(client.get("/v1/members"), form, _members)
+    listed = client.members()
+    show(client.last_json, form, lambda _: _members_report(listed))
 
 
-def _members(response: object) -> Report:
-    return Report().table(MEMBER_COLUMNS, [member_row(member) for member in items(response)])
+def _members_report(listed: Sequence[Member]) -> Report:
+    return Report().table(MEMBER_COLUMNS, [member_row(member) for member in listed])
 
 
 @members.command("add")
@@ -127,20 +124,19 @@ def add_members(
     if name and len(addresses) > 1:
         raise click.UsageError("--name requires a single ADDRESS")
     addresses = [with_port(address, RAFT_PORT) for address in addresses]
-    response: object = client.get("/v1/members") if len(addresses) > 1 else None
-    known = {field(member, "address") for member in items(response)}  # skip those that an earlier attempt has added
-    if known.issuperset(addresses):
-        status = client.get("/v1/status?local=true")
-        if field(status, "leader") is None:
-            why = text(field(status, "verdict", "text"))
-            raise click.ClickException(f"these nodes are members already, and the cluster has no leader: {why}")
+    listed = client.members() if len(addresses) > 1 else ()
+    response = client.last_json
+    known = {member.address for member in listed}  # skip those that an earlier attempt has added
+    if known.issuperset(addresses) and (status := client.status(local=True)).leader is None:
+        why = text(status.verdict.text if status.verdict else None)
+        raise click.ClickException(f"these nodes are members already, and the cluster has no leader: {why}")
     for address in addresses:
         if address in known:
             click.echo(f"{address} is a member already", err=True)
-            continue
-        body: dict[str, object] = {"address": address, "name": name, "role": role, "priority": priority}
-        response = client.send("POST", "/v1/members", body, COMMAND_TIMEOUT)
-    show(response, form, _members)
+        else:
+            listed = client.add_member(address, name, role, priority)
+            response = client.last_json
+    show(response, form, lambda _: _members_report(listed))
 
 
 @members.command("remove")
@@ -148,7 +144,7 @@ def add_members(
 @with_client
 def remove_member(client: AdminClient, name: str) -> None:
     """Remove a member from the cluster, by NAME or address. A leader transfers leadership first."""
-    client.send("DELETE", f"/v1/members/{quote(name, safe='')}", seconds=COMMAND_TIMEOUT)
+    client.remove_member(name)
 
 
 @click.group()
@@ -161,12 +157,11 @@ def leader() -> None:
 @with_client
 def show_leader(client: AdminClient, form: Format) -> None:
     """Show the cluster's leader and the current term."""
-    status = client.get("/v1/status?local=true")
-    found = next((member for member in items(field(status, "members")) if field(member, "role") == "leader"), None)
-    response = {name: field(status, name) for name in ("leader", "term")}
-    response |= {name: field(found, name) for name in ("address", "admin")}
-    if response["leader"] is None:
+    status = client.status(local=True)
+    if status.leader is None:
         raise click.ClickException("there is no leader: run `kingbus status` for the reason")
+    address, admin = next(((one.address, one.admin) for one in status.members if one.role == "leader"), (None, None))
+    response = {"leader": status.leader, "term": status.term, "address": address, "admin": admin}
     show(response, form, lambda _: Report().pairs({name.title(): text(value) for name, value in response.items()}))
 
 
@@ -176,10 +171,9 @@ def show_leader(client: AdminClient, form: Format) -> None:
 @with_client
 def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     """Transfer leadership to NODE, or to the best follower. Replicas stay connected."""
-    response = client.send("POST", "/v1/leader/transfer", {"to": node}, COMMAND_TIMEOUT)
-    elected = text(field(response, "leader"))
-    print_result(response, form, f"{elected} is the leader")
-    priorities = {text(field(member, "name")): field(member, "priority") for member in items(client.get("/v1/members"))}
-    higher = [name for name, priority in priorities.items() if number(priority) > number(priorities.get(elected))]
+    elected = client.transfer_leadership(node)
+    print_result(client.last_json, form, f"{text(elected)} is the leader")
+    priorities = {member.name: member.priority for member in client.members()}
+    higher = [text(name) for name, priority in priorities.items() if priority > priorities.get(elected, 0)]
     if higher:
         click.echo(f"leadership will soon return to {', '.join(higher)}, with a higher raft.priority", err=True)

@@ -7,7 +7,7 @@ import click
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, field, output_option, print_result, printable, text
+from kingbus_node.cli.output import Format, output_option, print_result, printable, text
 
 
 @click.group()
@@ -18,12 +18,10 @@ def gtid() -> None:
     """
 
 
-def _print_set(client: AdminClient, form: Format, name: str) -> None:
-    response = {name: field(client.get("/v1/status?local=true"), "gtid", name)}
+def _print_set(client: AdminClient, form: Format, name: str, gtids: str) -> None:
     if client.stale:
         click.echo(client.stale, err=True)
-    # One line, for use in other commands.
-    print_result(response, form, printable(str(response[name] or "").replace("\n", "")))
+    print_result({name: gtids}, form, printable(gtids.replace("\n", "")))  # one line, for use in other commands
 
 
 @gtid.command("executed")
@@ -31,7 +29,7 @@ def _print_set(client: AdminClient, form: Format, name: str) -> None:
 @with_client
 def executed(client: AdminClient, form: Format) -> None:
     """Print the node's executed GTID set: all transactions in its log, including purged ones."""
-    _print_set(client, form, "executed")
+    _print_set(client, form, "executed", client.status(local=True).gtid.executed)
 
 
 @gtid.command("purged")
@@ -39,7 +37,7 @@ def executed(client: AdminClient, form: Format) -> None:
 @with_client
 def purged(client: AdminClient, form: Format) -> None:
     """Print the node's purged GTID set: executed transactions that are in no binlog file."""
-    _print_set(client, form, "purged")
+    _print_set(client, form, "purged", client.status(local=True).gtid.purged)
 
 
 @gtid.command("subtract")

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from dataclasses import asdict
 from typing import Final
 
+from kingbus_node.api.cluster import Health
 from kingbus_node.api.findings import Finding, findings_of, merge, shorten, summarize
-from kingbus_node.cli.output import field, printable, text
+from kingbus_node.cli.output import printable, text
 
 _FIRST_LINE: Final = 110
 """The longest first line of an error. A prefix such as ``Unknown:`` keeps it within 120 characters."""
 _CLAUSE_END: Final = re.compile(r"(?<=[:;.?]) |(?<=\),) ")
 
 
-class Health:
-    """The cluster's health as ``kingbus status`` prints it, from the ``verdict`` key of any release's status response.
+class HealthLines:
+    """The cluster's health as ``kingbus status`` prints it, from the ``verdict`` of any release's status.
 
     :ivar state: healthy, degraded or down
     :ivar text: all problems in one string, for JSON and YAML
@@ -23,10 +25,10 @@ class Health:
     :ivar details: one line for each problem; empty if the headline says it all
     """
 
-    def __init__(self, health: object, *, skipped: str = "") -> None:
+    def __init__(self, health: Health | None, *, skipped: str = "") -> None:
         """`skipped` describes the nodes that the client could not use, which make the cluster at best degraded."""
-        self.state, self.text = text(field(health, "state")), text(field(health, "text"))
-        findings = findings_of(health)
+        self.state, self.text = (text(health.state), text(health.text)) if health else ("-", "-")
+        findings = findings_of(asdict(health)) if health else []
         if skipped:
             findings.insert(0, Finding(skipped))
             healthy = self.state == "healthy"
@@ -38,10 +40,10 @@ class Health:
         self.details = [line for finding in findings if (line := printable(str(finding))) != summary]
         self._printed = "; ".join(map(str, findings))
 
-    def join_unprinted(self, reasons: Iterable[object]) -> str:
+    def join_unprinted(self, reasons: Iterable[str]) -> str:
         """Join `reasons` for a later row of the status, without the text that was already printed."""
         shown = []
-        for reason in map(str, reasons):
+        for reason in reasons:
             clauses = reason.split(": ")
             # A reason often ends with the error that caused it, which may have been printed on its own.
             end = next(at for at in range(len(clauses) + 1) if self._was_printed(": ".join(clauses[at:])))

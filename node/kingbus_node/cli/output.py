@@ -9,7 +9,8 @@ from __future__ import annotations
 import datetime
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal
 
 import click
@@ -220,3 +221,18 @@ def seconds(value: object) -> str:
         if value < limit:
             return f"{value / divisor:.1f} {unit}"
     return f"{value / 86400:.1f} d"
+
+
+def ago(when: float) -> str:
+    """Format the age of a Unix time, such as ``12.0 min ago``."""
+    return f"{seconds(max(0.0, time.time() - when))} ago"
+
+
+def counted(count: int, noun: str) -> str:
+    """Format a count, such as ``1 file`` or ``2 files``."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def numbered(label: str, values: Iterable[str]) -> dict[str, str]:
+    """Return the values for `Report.pairs`, under names such as ``Warning 1``."""
+    return {f"{label} {number}": value for number, value in enumerate(values, 1)}

@@ -9,14 +9,16 @@ from typing import Any, ParamSpec, TypeVar
 
 import click
 
-from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.failover import Primary, PromotionResult
+from kingbus_node.api.source import SourceDetails
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
-from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, text
+from kingbus_node.cli.output import Format, Report, numbered, output_option, seconds, show, text
 from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
-from kingbus_node.cli.status import acknowledger_rows, missing_rows, retention_rows
+from kingbus_node.cli.status import acknowledger_rows, format_endpoint, format_received, missing_rows, retention_rows
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -78,7 +80,8 @@ source.add_command(prepare_source)
 @with_client
 def show_source(client: AdminClient, form: Format) -> None:
     """Show the source's settings and replication status."""
-    show(client.get("/v1/source"), form, report)
+    details = client.source()
+    show(client.last_json, form, lambda _: _report(details))
 
 
 @source.command("set")
@@ -109,7 +112,8 @@ def set_source(
         body["forget_other_replicas"] = True
     if not body:
         raise click.UsageError("give at least one setting to change")
-    show(client.send("PUT", "/v1/source", body, COMMAND_TIMEOUT), form, report)
+    details = client.set_source(body)
+    show(client.last_json, form, lambda _: _report(details))
 
 
 @source.command("switch")
@@ -151,7 +155,8 @@ def switch_source(
     """
     body = changes | {"endpoints": list(endpoints), "force": force, "accept_purged": accept_purged}
     body |= {"begin_anew": reset_log or begin_anew}
-    show(client.send("POST", "/v1/source/switch", body, COMMAND_TIMEOUT), form, report)
+    details = client.switch_source(body)
+    show(client.last_json, form, lambda _: _report(details))
     if body["begin_anew"]:
         click.echo("The log was reset. Take a new backup: earlier ones restore only to before the reset.", err=True)
 
@@ -163,9 +168,9 @@ def stop_source(client: AdminClient) -> None:
 
     It stays stopped across restarts and elections. Replicas are still served.
     """
-    before = field(client.get("/v1/status"), "source")
-    client.send("POST", "/v1/source/stop", seconds=COMMAND_TIMEOUT)
-    if field(before, "semi_sync") and field(before, "waits"):
+    before = client.status().source
+    client.stop_source()
+    if before.semi_sync and before.waits:
         click.echo("Warning: the source uses semi-sync, so its commits may wait until `kingbus source start`", err=True)
 
 
@@ -173,7 +178,7 @@ def stop_source(client: AdminClient) -> None:
 @with_client
 def start_source(client: AdminClient) -> None:
     """Resume replication from the source after `kingbus source stop`."""
-    client.send("POST", "/v1/source/start", seconds=COMMAND_TIMEOUT)
+    client.start_source()
 
 
 @source.command("primary")
@@ -181,7 +186,8 @@ def start_source(client: AdminClient) -> None:
 @with_client
 def show_primary(client: AdminClient, form: Format) -> None:
     """Show the server that takes writes, whether it is protected, and the candidates for promotion."""
-    show(client.get("/v1/source/primary"), form, report_primary)
+    primary = client.primary()
+    show(client.last_json, form, lambda _: _primary_report(primary))
 
 
 @source.command("promote")
@@ -204,23 +210,19 @@ def promote_source(
     (docs/explanations/failover.md). The command is safe to retry: for 10 minutes after a promotion it changes a
     working source only if you name another server.
     """
-    body = {"to": server, "accept_loss": accept_loss, "dry_run": dry_run or print_sql}
-    response = client.send("POST", "/v1/source/promote", body, COMMAND_TIMEOUT)
-    if field(response, "already_done"):
-        if not print_sql:
-            show(response, form, report_promotion)
-        new, old = text(field(response, "to")), text(field(response, "former"))
+    result = client.promote(server, accept_loss=accept_loss, dry_run=dry_run or print_sql)
+    if not print_sql:
+        show(client.last_json, form, lambda _: _promotion_report(result))
+    if result.already_done:
+        new, old = text(result.to), text(result.former)
         advice = "To promote again, name a server." if server is None else "It is the source."
         click.echo(f"Nothing was changed: {new} has already replaced {old}. {advice}", err=True)
-        return
-    if print_sql:
-        for step in items(field(response, "steps")):
-            click.echo(f"-- {text(field(step, 'text'))}")
-            for statement in items(field(step, "statements")):
-                click.echo(f"{text(statement)};  -- at {text(field(step, 'server'))}")
-        return
-    show(response, form, report_promotion)
-    if dry_run:
+    elif print_sql:
+        for step in result.steps:
+            click.echo(f"-- {text(step.text)}")
+            for statement in step.statements:
+                click.echo(f"{text(statement)};  -- at {text(step.server)}")
+    elif dry_run:
         click.echo("This was a dry run: nothing was changed.", err=True)
 
 
@@ -236,90 +238,63 @@ _PROTECTED = {"protected": "yes", "unprotected": "no", "off": "no: source.failov
 _ACCESS = {"closed": "fenced", "readable": "read-only", "open": "writable"}
 
 
-def report_primary(response: object) -> Report:
-    """Format the response of ``GET /v1/source/primary``."""
-    result = Report()
-    reasons = [text(reason) for reason in items(field(response, "protected", "reasons"))]
-    writable = field(response, "open")
-    access = "state unknown" if writable is None else "writable" if writable else "not writable"
-    state = text(field(response, "protected", "state"))
-    result.pairs(
+def _primary_report(primary: Primary) -> Report:
+    access = "state unknown" if primary.open is None else "writable" if primary.open else "not writable"
+    rows = [
+        [one.server, text(one.able), _ACCESS.get(mode := text(one.door), mode), text("; ".join(one.reasons))]
+        for one in primary.candidates
+    ]
+    report = Report().pairs(
         {
-            "Source": f"{text(field(response, 'server'))}, {access}",
-            "Protected": _PROTECTED.get(state, state),
-            **{f"Reason {number}": reason for number, reason in enumerate(reasons, 1)},
-            **({"Promotion": text(field(response, "promotion"))} if field(response, "promotion") else {}),
-            **{f"Warning {number}": text(item) for number, item in enumerate(items(field(response, "warnings")), 1)},
+            "Source": f"{text(primary.server)}, {access}",
+            "Protected": _PROTECTED.get(primary.protected.state, primary.protected.state),
+            **numbered("Reason", primary.protected.reasons),
+            **({"Promotion": primary.promotion} if primary.promotion else {}),
+            **numbered("Warning", primary.warnings),
         }
     )
-    result.table(
-        ("candidate", "promotable", "access", "reason"),
-        [
-            [
-                text(field(item, "server")),
-                "yes" if field(item, "able") else "no",
-                _ACCESS.get(mode := text(field(item, "door")), mode),
-                "; ".join(text(reason) for reason in items(field(item, "reasons"))) or "-",
-            ]
-            for item in items(field(response, "candidates"))
-        ],
-    )
-    return result
+    return report.table(("candidate", "promotable", "access", "reason"), rows)
 
 
-def report_promotion(response: object) -> Report:
-    """Format the response of ``POST /v1/source/promote``."""
-    result = Report()
-    result.table(
-        ("step", "seconds"),
-        [
-            [text(field(step, "text")), "-" if took is None else f"{took:.3f}"]
-            for step in items(field(response, "steps"))
-            for took in [field(step, "seconds")]
-        ],
-    )
-    paused = field(response, "closed_seconds")
-    result.pairs(
+def _promotion_report(result: PromotionResult) -> Report:
+    rows = [[step.text, "-" if step.seconds is None else f"{step.seconds:.3f}"] for step in result.steps]
+    report = Report().table(("step", "seconds"), rows)
+    return report.pairs(
         {
-            "Source": f"{text(field(response, 'to'))}, previously {text(field(response, 'former'))}",
-            **({"Writes paused": f"for {paused:.3f} s"} if isinstance(paused, float) else {}),
-            **{f"Warning {number}": text(item) for number, item in enumerate(items(field(response, "warnings")), 1)},
+            "Source": f"{text(result.to)}, previously {text(result.former)}",
+            **({} if result.closed_seconds is None else {"Writes paused": f"for {result.closed_seconds:.3f} s"}),
+            **numbered("Warning", result.warnings),
         }
     )
-    return result
 
 
-def report(response: object) -> Report:
-    """Format the response of ``GET /v1/source``."""
-    result = Report()
-    settings, status = field(response, "settings"), field(response, "status")
-    version = field(status, "version")
-    semi_sync = "allowed" if field(settings, "semi_sync") else "disabled"
-    allowed = ", ".join(text(item) for item in items(field(settings, "compression")))
-    result.pairs(
+def _report(details: SourceDetails) -> Report:
+    settings, status = details.settings, details.status
+    semi_sync = "allowed" if settings.semi_sync else "disabled"
+    report = Report().pairs(
         {
-            "Endpoints": ", ".join(text(endpoint) for endpoint in items(field(settings, "endpoints"))),
-            "State": text(field(status, "state")),
-            "Error": text(field(status, "error")),
-            "Missing GTIDs": text(field(response, "missing")),
+            "Endpoints": ", ".join(settings.endpoints),
+            "State": status.state,
+            "Error": text(status.error),
+            "Missing GTIDs": text(details.missing),
             **missing_rows(status),
-            "Reading from": text(field(status, "endpoint")) + (f" ({version})" if version else ""),
-            "Identity": text(field(response, "identity")),
-            "Received": f"{field(status, 'file')}:{text(field(status, 'position'))}" if field(status, "file") else "-",
-            "Lag": seconds(field(status, "lag_seconds")),
+            "Reading from": format_endpoint(status),
+            "Identity": text(details.identity),
+            "Received": format_received(status),
+            "Lag": seconds(status.lag_seconds),
             **retention_rows(status),
-            "User": text(field(settings, "user")),
-            "Server id": text(field(settings, "server_id")),
-            "Semi-sync": f"{semi_sync} (now {'on' if field(status, 'semi_sync') else 'off'})",
+            "User": text(settings.user),
+            "Server id": str(settings.server_id),
+            "Semi-sync": f"{semi_sync} (now {'on' if status.semi_sync else 'off'})",
             **acknowledger_rows(status),
-            "TLS": f"{text(field(settings, 'tls', 'mode'))} (now {text(field(response, 'tls'))})",
-            "Compression": f"{allowed} (now {field(response, 'compression') or 'uncompressed'})",
-            "Flavor": text(field(settings, "flavor")),
-            "Start": text(field(settings, "start")),
-            "Retry": f"{seconds(field(settings, 'retry', 'initial'))} to {seconds(field(settings, 'retry', 'max'))}",
-            "Abandoned GTIDs": text(field(settings, "accept_missing")),
+            "TLS": f"{text(settings.tls.get('mode'))} (now {text(details.tls)})",
+            "Compression": f"{', '.join(settings.compression)} (now {details.compression or 'uncompressed'})",
+            "Flavor": text(settings.flavor),
+            "Start": text(settings.start),
+            "Retry": f"{seconds(settings.retry.get('initial'))} to {seconds(settings.retry.get('max'))}",
+            "Abandoned GTIDs": text(settings.accept_missing),
         }
     )
-    for warning in items(field(response, "warnings")):
-        result.pairs({"Warning": text(warning)})
-    return result
+    for warning in details.warnings:
+        report.pairs({"Warning": warning})
+    return report

@@ -5,13 +5,12 @@ from __future__ import annotations
 import hashlib
 from functools import partial
 from pathlib import Path
-from urllib.parse import quote
 
 import click
 
-from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.output import Format, Report, field, items, output_option, print_result, show, text, utc
+from kingbus_node.cli.output import Format, Report, output_option, print_result, show, text, utc
 from kingbus_node.cli.status import saved_where
 from kingbus_node.util.files import whole_file
 
@@ -23,35 +22,17 @@ def errant() -> None:
     """List, fetch and dismiss the errant transactions that automatic rewinds have undone."""
 
 
-def _saved(client: AdminClient) -> list[object]:
-    saved = field(client.get("/v1/status?local=true"), "saved_errant")
-    if saved is None:
-        raise click.ClickException("this node is of an earlier release: name another one with --admin")
-    return items(saved)
-
-
-def _path(file_id: str) -> str:
-    return f"/v1/source/errant/{quote(file_id, safe='')}"
-
-
 @errant.command("list")
 @output_option
 @with_client
 def list_errant(client: AdminClient, form: Format) -> None:
     """List the files that were saved in the last 30 days."""
-
-    def report(saved: object) -> Report:
-        rows = [
-            [
-                *(text(field(one, "id")), utc(field(one, "time")), text(field(one, "server"))),
-                *(text(field(one, "transactions")), saved_where(one), text(field(one, "dismissed"))),
-            ]
-            for one in items(saved)
-        ]
-        columns = ["ID", "Saved", "Server", "Transactions", "Where", "Dismissed"]
-        return Report().table(columns, rows)
-
-    show(_saved(client), form, report)
+    rows = [
+        [one.id, utc(one.time), one.server, str(one.transactions), saved_where(one), text(one.dismissed)]
+        for one in client.saved_errant()
+    ]
+    columns = ["ID", "Saved", "Server", "Transactions", "Where", "Dismissed"]
+    show(client.last_json, form, lambda _: Report().table(columns, rows))
 
 
 @errant.command("fetch")
@@ -67,7 +48,7 @@ def list_errant(client: AdminClient, form: Format) -> None:
 @with_client
 def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | None) -> None:
     """Download saved transactions as a binlog file, which `mysqlbinlog --verbose` reads."""
-    with client.stream(_path(file_id), COMMAND_TIMEOUT) as read:
+    with client.download_errant(file_id) as read:
         path, digest = path or Path(f"errant-{file_id}.binlog"), hashlib.sha256()
         try:
             with whole_file(path, replace=path.is_file() and _has_id(path, file_id)) as file:
@@ -78,7 +59,7 @@ def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | N
                     raise click.ClickException("the file did not arrive whole: try again")
         except OSError as error:
             raise click.ClickException(f"cannot write {path}: {error.strerror}. Name another with --file") from error
-    print_result({"id": file_id, "file": str(path)}, form, f"Wrote {text(path)}.")
+    print_result({"id": file_id, "file": str(path)}, form, f"Wrote {text(str(path))}.")
 
 
 def _has_id(path: Path, file_id: str) -> bool:
@@ -95,12 +76,12 @@ def dismiss_errant(client: AdminClient, form: Format, file_ids: tuple[str, ...],
     """End the alert and the status line about saved transactions. They can still be fetched."""
     if bool(file_ids) == dismiss_all:
         raise click.UsageError("give either IDs or --all")
-    known = {str(field(one, "id")): field(one, "dismissed") for one in _saved(client)}
+    known = {one.id: one.dismissed for one in client.saved_errant()}
     if unknown := [name for name in file_ids if name not in known]:
         raise click.ClickException(
             f"there are no saved errant transactions {unknown[0]!r}: see `kingbus source errant list`"
         )
     chosen = [*dict.fromkeys(file_ids)] or [name for name, dismissed in known.items() if not dismissed]
     for file_id in chosen:
-        client.send("POST", f"{_path(file_id)}/dismiss", seconds=COMMAND_TIMEOUT)
+        client.dismiss_errant(file_id)
     print_result({"dismissed": chosen}, form, f"Dismissed {text(', '.join(chosen) or 'nothing')}.")

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import click
 
+from kingbus_node.api import verification
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.output import Format, Report, field, items, output_option, show, size, text
+from kingbus_node.cli.output import Format, Report, output_option, show, size, text
 from kingbus_node.cli.spinner import byte_progress
 
 _LINE_SECONDS = 600.0  # timeout per progress line, which is sent every 32 MiB
@@ -27,47 +28,31 @@ def verify(context: click.Context, client: AdminClient, form: Format, repair: bo
     """
     client.use_first_node()
     report = _run_verify(client)
-    corrupt = sorted({text(field(corruption, "file")) for corruption in items(field(report, "damages"))})
-    if repair and corrupt:
-        for segment in corrupt:
-            response = client.send("POST", "/v1/verify/mend", {"segment": segment}, _LINE_SECONDS)
-            click.echo(f"{segment}: fetched from {text(field(response, 'source'))}", err=True)
+    if repair and report.damages:
+        for segment in sorted({corruption.file for corruption in report.damages}):
+            repaired = client.repair(segment, _LINE_SECONDS)
+            click.echo(f"{text(segment)}: fetched from {text(repaired.source)}", err=True)
         report = _run_verify(client)
-    show(report, form, _report)
-    if items(field(report, "damages")):
+    show(client.last_json, form, lambda _: _report(report))
+    if report.damages:
         context.exit(1)
 
 
-def _run_verify(client: AdminClient) -> object:
-    """Run a verification on the node with a progress bar, and return its report."""
-    report: object = None
+def _run_verify(client: AdminClient) -> verification.Report:
     with byte_progress() as progress:
         task = progress.add_task("", total=None)
-        for line in client.lines("POST", "/v1/verify", _LINE_SECONDS):
-            checked, total = field(line, "checked"), field(line, "total")
-            if isinstance(checked, int) and isinstance(total, int):
-                progress.update(task, completed=checked, total=total)
-            else:
-                report = line
-    error = field(report, "error")
-    if report is None or error is not None:
-        raise click.ClickException(f"{client.url}: {text(error) if error else 'the response was cut short'}")
-    return report
+        return client.verify_log(_LINE_SECONDS, lambda done, total: progress.update(task, completed=done, total=total))
 
 
-def _report(response: object) -> Report:
-    result = Report()
-    corruptions = items(field(response, "damages"))
-    result.pairs(
+def _report(found: verification.Report) -> Report:
+    report = Report().pairs(
         {
-            "Read": f"{size(field(response, 'bytes'))} in {text(field(response, 'segments'))} segments",
-            "Entries": text(field(response, "entries")),
-            "Transactions": text(field(response, "transactions")),
-            "Gaps": text(field(response, "gaps")),
-            "Corruptions": text(len(corruptions)),
+            "Read": f"{size(found.bytes)} in {found.segments} segments",
+            "Entries": str(found.entries),
+            "Transactions": str(found.transactions),
+            "Gaps": text(found.gaps),
+            "Corruptions": str(len(found.damages)),
         }
     )
-    if corruptions:
-        names = ("file", "offset", "entry", "problem")
-        result.table(names, [[text(field(corruption, name)) for name in names] for corruption in corruptions])
-    return result
+    rows = [[one.file, str(one.offset), str(one.entry), one.problem] for one in found.damages]
+    return report.table(("file", "offset", "entry", "problem"), rows) if rows else report

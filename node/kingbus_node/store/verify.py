@@ -27,12 +27,12 @@ import os
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 import numpy as np
 
+from kingbus_node.api.verification import Corruption, Report
 from kingbus_node.binlog.checksum import BlockVerifier
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
@@ -55,24 +55,6 @@ MAX_CORRUPTIONS: Final = 100
 _PROGRESS_STEP: Final = 32 << 20
 _MIN_PAUSE: Final = 0.01
 _TYPE_AT: Final = EVENT_AT + 4
-
-
-@dataclass(frozen=True, slots=True)
-class Corruption:
-    file: str
-    offset: int  # in the file
-    entry: int  # the entry's index; 0 for the header block, or if unknown
-    problem: str
-
-
-@dataclass(slots=True)
-class Report:
-    segments: int = 0
-    entries: int = 0
-    transactions: int = 0
-    bytes: int = 0  # read from the files
-    gaps: str = ""  # GTIDs that are missing between others
-    damages: list[Corruption] = field(default_factory=list)
 
 
 def verify(directory: Path, progress: Progress | None = None, rate: int = 0) -> Report:

@@ -36,8 +36,8 @@ def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: A
                 return inner(option, value)
             except TypeError:
                 continue
-    elif origin is Sequence and isinstance(value, list):
-        return tuple(inner(args[0], item) for item in value)
+    elif origin in (Sequence, list) and isinstance(value, list):
+        return (list if origin is list else tuple)(inner(args[0], item) for item in value)
     elif origin is Mapping and isinstance(value, dict):
         return {key: inner(args[1], item) for key, item in value.items()}
     elif hasattr(kind, "_fields") and isinstance(value, list):

@@ -136,6 +136,18 @@ def test_fetch_and_verify_notice_damage(make, tmp_path: Path, damage: str, key: 
     assert f"Backup {good} restores" in verified.stdout
 
 
+def test_archive_verify_finds_the_clusters_directory_and_prints_json(make) -> None:
+    archive = make()
+    archive.add(1)
+    source = {"endpoints": ["127.0.0.1:1"], "user": "kingbus"}
+    archive.config.write_text(json.dumps(json.loads(archive.config.read_text()) | {"source": source}))
+    runner = CliRunner(env={"KINGBUS_CLUSTER_DIR": str(archive.config.parent)})
+    verified = runner.invoke(main, ["archive", "verify", "-o", "json"])
+    assert verified.exit_code == 0, verified.output
+    result = json.loads(verified.stdout)
+    assert (result["problems"], result["report"]) == (0, archive.run("archive", "verify").stdout.splitlines()[:-1])
+
+
 def test_fingerprints_of_several_parts_are_checked_and_deleted_with_their_backup(make, monkeypatch) -> None:
     monkeypatch.setattr("kingbus_node.archive.backups.PART_BYTES", 200)
     archive = make(key="ab" * 32)

@@ -16,11 +16,17 @@ from support.paths import ROOT
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import NoResponseError
 from kingbus_node.cli.app import main
-from kingbus_node.dbserver.dba import drain
 from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.jobs.changes import drain
 from kingbus_node.jobs.cluster_files.layout import UNIT
 
-OLD_LEADER = {"server": "db1:3306", "candidates": [{"server": "db2:3306", "able": True}]}
+OLD_LEADER = {
+    "server": "db1:3306",
+    "open": True,
+    "protected": {"state": "protected"},
+    "candidates": [{"server": "db2:3306", "able": True, "reasons": []}],
+}
+LEADER = OLD_LEADER | {"managed": True}
 
 
 def printed(name):
@@ -71,6 +77,7 @@ def invoke(monkeypatch, tmp_path):
             steps.append(path)
             if path.endswith("drain"):
                 raise NoResponseError("the leader cannot reach it")
+            return {"to": "db2:3306", "former": "db1:3306", "steps": []}
 
         class Direct:
             def __init__(self, *_):
@@ -78,7 +85,7 @@ def invoke(monkeypatch, tmp_path):
                     raise Disconnected("cannot connect") from login_error
 
             def drain(self, seconds):
-                steps.append(f"fence after {seconds}")
+                steps.append(f"fence after {seconds:g}")
 
             def undo(self, *, unfence):
                 steps.append("unfence" if unfence else "unmark")
@@ -100,8 +107,11 @@ def invoke(monkeypatch, tmp_path):
         (OLD_LEADER, ["db2", "--undo"], (0, ["unmark"])),
         (OLD_LEADER | {"managed": False}, ["db1"], (0, ["fence after 0"])),
         (OLD_LEADER | {"managed": False}, ["db2", "--undo"], (0, ["unfence"])),
-        (OLD_LEADER | {"managed": True}, ["db1"], (0, ["/v1/source/drain", "fence after 20"])),
+        (LEADER, ["db1"], (0, ["/v1/source/drain", "fence after 20"])),
         (None, ["db1"], (0, ["fence after 20"])),
+        (None, ["db1", "--wait", "5"], (0, ["fence after 5"])),
+        (None, ["db1", "--wait", "1m30s"], (0, ["fence after 90"])),
+        (None, ["db1", "--wait", "2h"], (2, [])),
         (None, ["db1", "--undo"], (1, [])),
     ],
 )
@@ -112,8 +122,8 @@ def test_command_does_what_the_leader_cannot(invoke, primary, options, outcome):
 @pytest.mark.parametrize(
     ("primary", "error", "code"),
     [
-        ({"managed": True}, ConnectionRefusedError(), 0),
-        ({"managed": True}, TimeoutError(), 1),
+        (LEADER, ConnectionRefusedError(), 0),
+        (LEADER, TimeoutError(), 1),
         (None, ConnectionRefusedError(), 1),
     ],
 )

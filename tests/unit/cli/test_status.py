@@ -10,7 +10,10 @@ from unit.admin.servers import serving, trio
 from unit.cli.runner import run
 
 from kingbus_node.api.binlogs import ArchiveStatus
+from kingbus_node.api.cluster import Health
 from kingbus_node.api.failover import Protection
+from kingbus_node.api.findings import Finding
+from kingbus_node.api.source import Source
 from kingbus_node.cli.status import report
 from kingbus_node.failover.protection import Reason
 
@@ -60,7 +63,7 @@ def test_the_first_line_fits_if_no_node_responds():
 
 def test_the_long_text_of_an_older_node_is_split():
     text = f"the source db:3306 is not read from: {NO_KEY}; a serves no replicas: {NOTHING_YET}"
-    printed = report({"verdict": {"state": "degraded", "text": text}, "source": {"error": NO_KEY}}).plain
+    printed = report(replace(STATUS, verdict=Health("degraded", text), source=REFUSED)).plain
     assert printed.splitlines()[0].endswith("Degraded: the source db:3306 is not read from (and 3 more problems)")
     assert printed.count("source.public_key_file") == 1
 
@@ -84,7 +87,7 @@ def test_earlier_protection_of_a_lost_source_is_not_listed_as_a_problem():
 
 
 def test_semi_sync_is_not_reported_as_off_while_the_source_is_disconnected():
-    printed = report({"source": {"endpoint": "db:3306", "state": "connecting", "semi_sync": False}}).plain
+    printed = report(replace(STATUS, source=Source("db:3306", "connecting", None, False, None, None, None))).plain
     assert "Source db:3306, connecting" in [" ".join(line.split()) for line in printed.splitlines()]
 
 
@@ -97,15 +100,15 @@ def test_command_lists_in_help_are_not_truncated():
 
 @pytest.mark.parametrize("summary", ["the source is not protected", "\x1b" * 60])
 def test_first_line_counts_every_listed_problem(summary):
-    findings = [{"summary": summary, "reason": reason, "advice": "", "nodes": []} for reason in "abc"]
-    first, *rest = report({"verdict": {"state": "degraded", "text": "", "findings": findings}}).plain.splitlines()
+    findings = [Finding(summary, reason) for reason in "abc"]
+    first, *rest = report(replace(STATUS, verdict=Health("degraded", "", findings=findings))).plain.splitlines()
     assert first.endswith("(and 2 more problems)")
     assert sum(line.startswith("Problem") for line in rest) == 3
 
 
 def test_first_line_is_not_cut_inside_a_link():
-    findings = [{"summary": f"{'word ' * 14}(docs/tasks/retire-a-server.md)", "reason": "", "advice": "", "nodes": []}]
-    printed = report({"verdict": {"state": "degraded", "text": "", "findings": findings}}).plain
+    findings = [Finding(f"{'word ' * 14}(docs/tasks/retire-a-server.md)")]
+    printed = report(replace(STATUS, verdict=Health("degraded", "", findings=findings))).plain
     assert printed.splitlines()[0].endswith("word…")
 
 

@@ -10,7 +10,7 @@ import pytest
 from unit.admin.servers import trio
 from unit.cli.runner import run
 
-from kingbus_node.cli import wait
+from kingbus_node.util import waiting
 
 
 @pytest.fixture
@@ -72,6 +72,6 @@ def test_member_need_not_reach_commits_made_during_the_wait(cluster, monkeypatch
 
     pauses = []
     change_member(cluster, "node-3", match_index=9)
-    monkeypatch.setattr(wait, "time", SimpleNamespace(monotonic=time.monotonic, sleep=advance))
+    monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=time.monotonic, sleep=advance))
     assert kingbus(cluster, "wait", "nodes", "--timeout", "30s") == (0, "")
     assert pauses == [1]

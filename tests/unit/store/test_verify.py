@@ -16,10 +16,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit.store.samples import UUID, Source, append, new_log, write
 
+from kingbus_node.api.verification import Report
 from kingbus_node.store.durable import FileHandle
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.segment import Located, list_segments, log_path, read_header, walk
-from kingbus_node.store.verify import Report, verify
+from kingbus_node.store.verify import verify
 
 
 def fill_log(directory: Path, *, transactions: int = 200) -> Source:

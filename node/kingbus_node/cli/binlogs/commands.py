@@ -5,14 +5,15 @@ from __future__ import annotations
 import re
 import sys
 import time
-from functools import partial
+from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 
 import click
 
-from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient, binlog_path
+from kingbus_node.api.binlogs import Binlog, PurgeResult
+from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError
-from kingbus_node.api.replicas import Replica
 from kingbus_node.cli.binlogs.find import find
 from kingbus_node.cli.binlogs.search import search
 from kingbus_node.cli.binlogs.undo import undo
@@ -22,8 +23,7 @@ from kingbus_node.cli.output import (
     Format,
     Report,
     as_json,
-    field,
-    items,
+    counted,
     output_option,
     print_result,
     printable,
@@ -35,7 +35,7 @@ from kingbus_node.cli.output import (
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util import older_nodes
-from kingbus_node.util.typed_json import decode
+from kingbus_node.util.signals import interruptible
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -60,9 +60,9 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     SOURCE gives the current source's name for each file that it wrote. With an archive, WHERE shows which files have
     left this node's disk.
     """
-    response = client.get("/v1/binlogs")
-    show(response, form, _binlogs_report)
-    if unknown := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(response)):
+    files = client.binlogs(seconds=None)
+    show(client.last_json, form, lambda _: _binlogs_report(files))
+    if unknown := sum(file.archived and file.last_time is None for file in files):
         click.echo(
             f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
             "background; run this again. If they stay unknown, run `kingbus archive verify`.",
@@ -70,18 +70,15 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
         )
 
 
-def _binlogs_report(response: object) -> Report:
-    files = items(response)
-    source_names = [field(file, "source_name") for file in files]
-    switched = any(source_names) and source_names != [field(file, "name") for file in files]
-    archived = any(field(file, "archived") for file in files)
+def _binlogs_report(files: Sequence[Binlog]) -> Report:
+    switched = any(file.source_name for file in files) and any(file.source_name != file.name for file in files)
+    archived = any(file.archived for file in files)
     rows = [
         [
-            *(text(field(file, name)) for name in ("name", "size", "closed")),
-            *(utc(field(file, name)) for name in ("first_time", "last_time")),
-            *(["archive" if field(file, "archived") else "disk"] if archived else []),
-            *([text(field(file, "source_name"))] if switched else []),
-            "?" if field(file, "gtids") is None else text(field(file, "gtids")),
+            *(file.name, str(file.size), text(file.closed), utc(file.first_time), utc(file.last_time)),
+            *(["archive" if file.archived else "disk"] if archived else []),
+            *([text(file.source_name)] if switched else []),
+            "?" if file.gtids is None else text(file.gtids),
         ]
         for file in files
     ]
@@ -111,7 +108,7 @@ def events(client: AdminClient, form: str, file: str, start: int, limit: int | N
     """Decode and print the events of the binlog file FILE."""
     with needs_node_extra():
         from kingbus_node.cli.binlogs import decode
-    with client.stream(binlog_path(file, start)) as read:
+    with client.download_binlog(file, start, seconds=None) as read:
         if form == "table":
             click.echo(decode.HEADING)
         for number, event in enumerate(decode.events(read, start), 1):
@@ -150,31 +147,32 @@ def purge(
     """
     if (to is None) == (before is None):
         raise click.UsageError("give one of --to and --before")
-    body: dict[str, object] = {"to": to, "before": None if before is None else _parse_before(before)}
+    until = None if before is None else _parse_before(before)
     prompts = not yes and _can_prompt()
-    if before is not None:
-        click.echo(f"Files that ended before {utc(body['before'])}:", err=True)  # reveals a wrong time zone
+    if until is not None:
+        click.echo(f"Files that ended before {utc(until)}:", err=True)  # reveals a wrong time zone
     if keep_archived:
-        show(_free_disk(client, {**body, "dry_run": dry_run}), form, partial(_freed_report, dry_run=dry_run))
+        freed = _free_disk(client, to, until, dry_run=dry_run)
+        show(client.last_json, form, lambda _: _freed_report(freed, dry_run=dry_run))
         return
     if dry_run or prompts:
-        plan = client.send("POST", "/v1/binlogs/purge", {**body, "dry_run": True}, COMMAND_TIMEOUT)
-        if dry_run or not field(plan, "files"):
-            show(plan, form, _plan_report)
+        plan = client.purge(to, until, dry_run=True)
+        if dry_run or not plan.files:
+            show(client.last_json, form, lambda _: _plan_report(plan))
             return
         click.echo(_plan_report(plan).plain, err=True)
         click.confirm("Purge them?", abort=True, err=True)
-        body = {"to": field(plan, "oldest")}  # only what was confirmed, even if a replica has disconnected since
-    result = client.send("POST", "/v1/binlogs/purge", body, COMMAND_TIMEOUT)
-    show(result, form, _purged_report)
-    if not prompts and (field(result, "cut_off") or field(result, "silent")):
+        to, until = plan.oldest, None  # only what was confirmed, even if a replica has disconnected since
+    result = client.purge(to, until)
+    show(client.last_json, form, lambda _: _purged_report(result))
+    if not prompts and (result.cut_off or result.silent):
         click.echo(_add_affected(Report(), result).plain, err=True)
 
 
-def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
+def _free_disk(client: AdminClient, to: str | None, before: float | None, *, dry_run: bool) -> PurgeResult:
     try:
-        return client.send("POST", "/v1/binlogs/purge", {**body, "keep_archived": True}, COMMAND_TIMEOUT)
-    except (click.ClickException, AdminError) as error:
+        return client.purge(to, before, dry_run=dry_run, keep_archived=True)
+    except AdminError as error:
         if not older_nodes.refuses_field(str(error), "keep_archived"):
             raise
         raise click.ClickException(
@@ -182,20 +180,19 @@ def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
         ) from error
 
 
-def _freed_report(response: object, *, dry_run: bool) -> Report:
-    freed = field(response, "freed_bytes")
+def _freed_report(result: PurgeResult, *, dry_run: bool) -> Report:
     amount = (
-        f"{size(freed)} on the leader; the other nodes follow within about 10 s"
-        if freed
+        f"{size(result.freed_bytes)} on the leader; the other nodes follow within about 10 s"
+        if result.freed_bytes
         else "nothing: these files fill no whole segment (storage.segment_bytes) on the disk"
     )
-    served = f"all files; those that have left the disks are read from {field(response, 'archive') or 'the archive'}"
+    served = f"all files; those that have left the disks are read from {result.archive or 'the archive'}"
     return Report().pairs({"Would free" if dry_run else "Freed": amount, "Still served": served})
 
 
-def _archive_note(response: object, *, done: bool) -> dict[str, str]:
+def _archive_note(result: PurgeResult, *, done: bool) -> dict[str, str]:
     """Return the lines that say what a purge means for files that are in an archive."""
-    url, names = field(response, "archive"), [text(name) for name in items(field(response, "names"))]
+    url, names = result.archive, result.names
     if url is None or not names:
         return {}
     files = names[0] if len(names) == 1 else f"{names[0]} to {names[-1]}"
@@ -210,39 +207,38 @@ def _can_prompt() -> bool:
     return sys.stdin.isatty()
 
 
-def _plan_report(response: object) -> Report:
-    names, bytes_ = [text(name) for name in items(field(response, "names"))], size(field(response, "bytes"))
+def _plan_report(result: PurgeResult) -> Report:
+    names, bytes_ = result.names, size(result.bytes)
     report = Report().pairs(
         {
             "Files to purge": f"{len(names)}, {names[0]} to {names[-1]}, {bytes_}" if names else "none",
-            "Kept for replicas": text(field(response, "held")),
+            "Kept for replicas": str(result.held),
             "Note": "a lagging replica that restarts may request binlogs again that it was already sent",
-            **_archive_note(response, done=False),
+            **_archive_note(result, done=False),
         }
     )
-    return _add_affected(report, response)
+    return _add_affected(report, result)
 
 
-def _add_affected(report: Report, response: object) -> Report:
-    affected, unreachable = items(field(response, "cut_off")), [text(name) for name in items(field(response, "silent"))]
-    if affected:
+def _add_affected(report: Report, result: PurgeResult) -> Report:
+    if result.cut_off:
         report.pairs({"Cut off": "these disconnected replicas will get error 1236 if they reconnect:"})
-        add_replicas(report, [decode(Replica, replica) for replica in affected])
+        add_replicas(report, result.cut_off)
     else:
         report.pairs({"Cut off": "no known replica"})
-    if unreachable:
-        report.pairs({"No response": f"{', '.join(unreachable)}: replicas known only to these nodes are not shown"})
+    if result.silent:
+        report.pairs({"No response": f"{', '.join(result.silent)}: replicas known only to these nodes are not shown"})
     return report
 
 
-def _purged_report(response: object) -> Report:
+def _purged_report(result: PurgeResult) -> Report:
     return Report().pairs(
         {
-            "Files purged": text(field(response, "files")),
-            "Oldest left": text(field(response, "oldest")),
-            "Kept for replicas": text(field(response, "held")),
-            "Purged": text(field(response, "purged")),
-            **_archive_note(response, done=True),
+            "Files purged": str(result.files),
+            "Oldest left": text(result.oldest),
+            "Kept for replicas": str(result.held),
+            "Purged": text(result.purged),
+            **_archive_note(result, done=True),
         }
     )
 
@@ -291,41 +287,33 @@ def export(
     if sum((bool(files), every, missing, gtids is not None)) != 1:
         raise click.UsageError("name the files to export, or give --all, --missing or --gtids")
     if missing or gtids is not None:
-        _export_transactions(client, form, _missing_gtids(client) if gtids is None else gtids, target, overwrite)
+        _export_transactions(client, form, gtids, target, overwrite)
         return
-    known = {text(field(file, "name")): file for file in items(client.get("/v1/binlogs"))}
+    known = {file.name: file.size for file in client.binlogs(seconds=None)}
     unknown = [name for name in files if name not in known]
     if unknown:
         raise click.ClickException(f"there is no binlog file {', '.join(unknown)}; kingbus binlogs list shows them")
-    sizes = {name: field(known[name], "size") for name in (known if every else files)}
-    wanted = {name: length if isinstance(length, int) else 0 for name, length in sizes.items()}
+    wanted = known if every else {name: known[name] for name in files}
     if target == "-":
         binlogs_export.to_stream(client, wanted, sys.stdout.buffer)
     else:
         copied = binlogs_export.to_directory(client, wanted, target, overwrite=overwrite)
         response = {"folder": target, "files": list(wanted), "bytes": copied}
-        counted = f"{len(wanted)} file{'' if len(wanted) == 1 else 's'}"
-        print_result(response, form, f"{counted}, {size(copied)}, in {target}")
+        print_result(response, form, f"{counted(len(wanted), 'file')}, {size(copied)}, in {target}")
     if client.stale:
         raise click.ClickException(client.stale)
 
 
-def _missing_gtids(client: AdminClient) -> str:
-    source = field(client.get("/v1/status"), "source")
-    if gtids := field(source, "missing_transactions", "gtids"):
-        return str(gtids)
-    raise click.ClickException(
-        f"status lists no transactions that the source lacks (its state is {text(field(source, 'state'))}). To "
-        "export certain transactions anyway, name them with --gtids"
-    )
-
-
-def _export_transactions(client: AdminClient, form: Format, gtids: str, target: str, overwrite: bool) -> None:
+def _export_transactions(client: AdminClient, form: Format, gtids: str | None, target: str, overwrite: bool) -> None:
     with needs_node_extra():
-        from kingbus_node.cli.binlogs import export_transactions
-    if target == "-":
-        export_transactions.to_stream(client, gtids, sys.stdout.buffer)
-        return
-    path, count = export_transactions.to_file(client, gtids, Path(target), overwrite=overwrite)
-    message = printable(f"Saved {count} transaction{'' if count == 1 else 's'} to {path}")
-    print_result({"file": str(path), "gtids": gtids, "transactions": count}, form, message)
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.recovery.export import ExportRequest, InvalidGtidsError, export_transactions
+    request = ExportRequest(gtids, sys.stdout.buffer if target == "-" else Path(target), overwrite)
+    try:
+        with running_job(client=client) as context, interruptible():
+            result = export_transactions(context, request)
+    except InvalidGtidsError as error:
+        raise click.BadParameter(str(error), param_hint="--gtids") from error
+    if result.file is not None:
+        message = printable(f"Saved {counted(result.transactions, 'transaction')} to {result.file}")
+        print_result(asdict(result), form, message)

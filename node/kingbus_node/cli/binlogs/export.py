@@ -9,7 +9,7 @@ from typing import BinaryIO, Final
 
 import click
 
-from kingbus_node.api.client import AdminClient, binlog_path
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.spinner import byte_progress
 from kingbus_node.util.files import whole_file
@@ -48,7 +48,7 @@ def _download(client: AdminClient, sizes: Mapping[str, int], open_output: _OpenO
         task = progress.add_task("", total=sum(sizes.values()))
         for name in sizes:
             progress.update(task, description=printable(name))
-            with client.stream(binlog_path(name)) as read, open_output(name) as out:
+            with client.download_binlog(name, seconds=None) as read, open_output(name) as out:
                 while chunk := read(_CHUNK):
                     out.write(chunk)
                     copied += len(chunk)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import datetime
 import math
 import shlex
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
 import click
 
-from kingbus_node.api.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.api.binlogs import BinlogPosition
+from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.output import Format, Report, exact_utc, field, output_option, printable, show, text
+from kingbus_node.cli.output import Format, Report, exact_utc, output_option, printable, show, text
 from kingbus_node.cli.times import parse_range
 
 _FIELDS = ("file", "position", "gtid", "time", "microseconds")
@@ -41,63 +42,43 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
     if until is not None and when is None:
         raise click.UsageError("--until requires --time")
     since, end = parse_range(when, until)
-    query = f"gtid={quote(gtid or '', safe='')}" if since is None else _time_query(since)
-    response = client.get(f"/v1/binlogs/find?{query}", COMMAND_TIMEOUT)
-    first = _commit_time(response)
-    if end is not None and first is not None and first >= end:
-        name = field(response, "gtid") or f"{text(field(response, 'file'))}:{text(field(response, 'position'))}"
-        next_one = f"the next one is {text(name)}, at {exact_utc(first)}"
+    found = client.find_gtid(gtid or "") if since is None else client.find_time(since)
+    committed = found.time + found.microseconds / 1e6
+    if end is not None and committed >= end:
+        next_one = f"the next one is {text(found.gtid or f'{found.file}:{found.position}')}, at {exact_utc(committed)}"
         raise click.ClickException(
             f"there is no transaction from {exact_utc(since)} until {exact_utc(end)}: {next_one}"
         )
-
-    def report(found: object) -> Report:
-        return Report().pairs(
-            {
-                "Asked for": text(gtid) if since is None else exact_utc(since),
-                **({} if end is None else {"Until": exact_utc(end)}),
-                "File": text(field(found, "file")),
-                "Position": text(field(found, "position")),
-                "GTID": text(field(found, "gtid")),
-                "Time": exact_utc(_commit_time(found)),
-            }
-        )
-
-    show({name: field(response, name) for name in _FIELDS}, form, report)
+    rows = {
+        "Asked for": text(gtid) if since is None else exact_utc(since),
+        **({} if end is None else {"Until": exact_utc(end)}),
+        "File": found.file,
+        "Position": str(found.position),
+        "GTID": text(found.gtid),
+        "Time": exact_utc(committed),
+    }
+    show({name: getattr(found, name) for name in _FIELDS}, form, lambda _: Report().pairs(rows))
     if form == "table":
-        click.echo(f"\n{printable(_mysqlbinlog_command(response, urlsplit(client.url).hostname or '', end))}")
+        click.echo(f"\n{printable(_mysqlbinlog_command(found, urlsplit(client.url).hostname or '', end))}")
 
 
-def _time_query(since: float) -> str:
-    seconds, microseconds = divmod(round(since * 1_000_000), 1_000_000)
-    return f"time={seconds}&microseconds={microseconds}"
-
-
-def _commit_time(found: object) -> float | None:
-    seconds, microseconds = field(found, "time"), field(found, "microseconds")
-    if not isinstance(seconds, int):
-        return None
-    return seconds + (microseconds / 1e6 if isinstance(microseconds, int) else 0)
-
-
-def _mysqlbinlog_command(found: object, host: str, end: float | None) -> str:
+def _mysqlbinlog_command(found: BinlogPosition, host: str, end: float | None) -> str:
     """Return the shell command that prints the rows from the found position on."""
-    mariadb, plain = field(found, "mariadb") is True, field(found, "tls") is not True
     # The tool takes whole seconds, in this machine's zone.
     stop = [] if end is None else [f"--stop-datetime={datetime.datetime.fromtimestamp(math.ceil(end))}"]
     words = [
-        "mariadb-binlog" if mariadb else "mysqlbinlog",
+        "mariadb-binlog" if found.mariadb else "mysqlbinlog",
         "--read-from-remote-server",
         f"--host={'127.0.0.1' if host == 'localhost' else host}",  # with localhost, the client would use a Unix socket
-        f"--port={field(found, 'port')}",
-        f"--user={field(found, 'user') or 'USER'}",
+        f"--port={found.port}",
+        f"--user={found.user or 'USER'}",
         "--password",
-        *(["--get-server-public-key"] if plain and not mariadb else []),
-        f"--start-position={field(found, 'position')}",
+        *([] if found.tls or found.mariadb else ["--get-server-public-key"]),
+        f"--start-position={found.position}",
         *stop,
         "--to-last-log",
         "--base64-output=decode-rows",
         "-v",
-        str(field(found, "file")),
+        found.file,
     ]
     return shlex.join(words)
