@@ -12,7 +12,8 @@ NAMES_ARE_GONE: Final = (1049, 1052, 1054, 1146, 1305)
 """The errors for a query with an unknown database, column, table or function, or an ambiguous column."""
 ER_HOST_NOT_PRIVILEGED: Final = 1130
 ER_PLUGIN_IS_NOT_LOADED: Final = 1524
-UNKNOWN_LOGIN: Final = (1045, ER_HOST_NOT_PRIVILEGED, ER_PLUGIN_IS_NOT_LOADED, 1698)
+ER_ACCESS_DENIED_NO_PASSWORD: Final = 1698
+UNKNOWN_LOGIN: Final = (1045, ER_HOST_NOT_PRIVILEGED, ER_PLUGIN_IS_NOT_LOADED, ER_ACCESS_DENIED_NO_PASSWORD)
 """The errors for a login with a wrong password or without an account. To hide which accounts exist, a server picks an
 authentication plugin at random for an unknown user: also a socket's, or on MySQL 8.4 one that is not loaded.
 """

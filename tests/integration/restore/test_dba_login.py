@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import getpass
+import re
 import subprocess
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 from support.clusters.certificates import Authority
+from support.commands import KINGBUS, run
 from support.servers.fixtures import Pool
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.login import ClientProgram, Login
-from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import Refused, ServerError
+from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.util.addresses import Address
 
 PASSWORD = "s3 #\"'\\x"
@@ -50,3 +57,51 @@ def test_connection_and_client_program_use_the_files_login_and_tls(pool: Pool, t
     for mode in ("VERIFY_CA", "VERIFY_IDENTITY"):
         assert users(authority.ca, mode) == ("dba@%", "dba@%")
         assert users(other.ca, mode) == ("", "")
+
+
+@pytest.mark.long(but="mariadb-10.11")
+@pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8", "mysql-8.0", "mysql-8.4"])
+def test_root_that_logs_in_only_by_socket_gets_a_remedy_that_works(pool: Pool, tmp_path, release) -> None:
+    server = pool.server(release)
+    address, file = Address("127.0.0.1", server.port), tmp_path / "my.cnf"
+
+    def by_socket(sql: str) -> None:
+        client = server.binaries.dump.with_name(str(server.flavor))
+        run(client, "--no-defaults", "--socket=server.sock", "--user=root", "-e", sql, cwd=server.data)
+
+    def refusal(options: str) -> str:
+        file.write_text(f"[client]\n{options}")
+        with pytest.raises(Refused) as refused:
+            Login.read(file).connect(address)
+        return str(refused.value)
+
+    plugin = f"WITH auth_socket AS '{getpass.getuser()}'"
+    if server.flavor is Flavor.MARIADB:
+        plugin = f"VIA mysql_native_password USING 'invalid' OR unix_socket AS '{getpass.getuser()}'"
+        server.sql("CREATE USER root@localhost", "GRANT ALL ON *.* TO root@localhost WITH GRANT OPTION")
+    else:
+        server.sql("INSTALL PLUGIN auth_socket SONAME 'auth_socket.so'")
+    with closing(Login("root").connect(address)) as connection:
+        gtids = read_gtids(connection).executed
+    assert "socket" not in refusal("user=root\npassword=mistyped")
+
+    # The test servers resolve no names, so root@127.0.0.1 stands for root@localhost.
+    by_socket(f"SET sql_log_bin = 0; ALTER USER root@'127.0.0.1' IDENTIFIED {plugin}")
+    assert re.search("error 1698.* only by socket", refusal("user=root\npassword=guessed"))
+    by_socket("SET sql_log_bin = 0; DROP USER root@'127.0.0.1'")  # as from another host
+    assert "only by socket" in refusal("user=root")
+    by_socket("SET sql_log_bin = 0; DROP USER repl; FLUSH PRIVILEGES")  # no account is left for that host
+    assert re.search("error 1130.* only by socket", refusal("user=root\npassword=guessed"))
+
+    printed = run(
+        *KINGBUS, "source", "prepare", str(address), "--defaults-file", file, cwd=tmp_path, check=False
+    ).stderr
+    remedy = re.search(r"own: (.*;) On .* put (\S+) and (\S+) in the (\S+) group of (.*)", printed)
+    assert remedy, printed
+    sql, user, password, group, path = (part.replace("PASSWORD", "chosen-1") for part in remedy.groups())
+    by_socket(sql)
+    Path(path).write_text(f"{group}\n{user}\n{password}\n")
+
+    everything = ~Job(0)
+    with closing(DbaSession(Login.read(file), address, job=everything)) as session:
+        assert read_gtids(session).executed == gtids

@@ -24,7 +24,7 @@ from kingbus_node.config.schema import SourceSettings, SourceTls, TlsMode
 from kingbus_node.dbserver.client.connection import ServerConnection, read_password, read_user
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.option_file import Option, format_client_options, read_client_options
-from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Refused
+from kingbus_node.dbserver.errors import ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED, UNKNOWN_LOGIN, Refused
 from kingbus_node.dbserver.facts.sessions import tag_sql
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.memory_file import create_memory_file
@@ -50,6 +50,11 @@ _OPTION_NAMES: Final = {
     "in source.endpoints": "as the server's address",
 }
 """The option file's names for the node's settings, which the connection's messages mention."""
+_CREATE_ADMINISTRATOR: Final = (
+    "SET sql_log_bin = 0; CREATE USER IF NOT EXISTS dba@'%' IDENTIFIED BY 'PASSWORD'; "
+    "GRANT ALL ON *.* TO dba@'%' WITH GRANT OPTION;"
+)
+"""Valid for both flavors, as it must be: a server that refuses the host does not say its version."""
 _MARIADB_VERIFIES_ALL_OR_NOTHING: Final = (11, 4)
 
 _Stream = int | IO[bytes] | None
@@ -92,6 +97,7 @@ class Login:
     is_node: bool = False  # its settings are a node's, and messages name them so
     trusts_server: bool = True  # as the mysql client does, as far as the TLS options ask; see `get_public_key`
     tag: str = ""  # for each of its sessions; see `tag_sql`
+    file: Path | None = None  # the option file, which need not exist
 
     @classmethod
     def of_node(cls, settings: SourceSettings) -> Self:
@@ -104,7 +110,8 @@ class Login:
         """Read an option file. None means ``~/.my.cnf``, which need not exist. Raises OperationError."""
         file = (path or Path(DEFAULT_FILE)).expanduser()
         if path is None and not file.exists():
-            return cls(_system_user(), origin=f"{file} does not exist: name an option file with --defaults-file")
+            origin = f"{file} does not exist: name an option file with --defaults-file"
+            return cls(_system_user(), origin=origin, file=file)
         options = _last_values(read_client_options(file))
         if path is not None and not options:
             raise OperationError(f"{file} has no options in a [client] group: put user= and password= there")
@@ -116,6 +123,7 @@ class Login:
             _tls(options, file),
             _path(options, "server-public-key-path"),
             f"the login is from the [client] group of {file}",
+            file=file,
         )
 
     def connect(self, address: Address) -> ServerConnection:
@@ -149,8 +157,21 @@ class Login:
             for setting, option in _OPTION_NAMES.items():
                 message = message.replace(setting, option)
             if error.code in UNKNOWN_LOGIN and self.origin:
-                message += f"; {self.origin}"
+                message += f"; {self.origin}{self._socket_remedy(error.code)}"
             raise Refused(message, code=error.code) from error
+
+    def _socket_remedy(self, code: int) -> str:
+        """Return what to do if the DBA's account may be one that can log in only by socket, or else ''."""
+        # Such an account is root@localhost. From another host, or with skip_name_resolve, the server does not find it,
+        # and answers as for any unknown user. Then only the lack of a password points to it.
+        if self.file is None or (self.password and code not in (ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED)):
+            return ""
+        return (
+            ". Kingbus logs in over TCP, but on Debian and Ubuntu root can log in only by socket. To create an "
+            "administrator, start `sudo mysql` or `sudo mariadb` on the server, and run this with a PASSWORD of your "
+            f"own: {_CREATE_ADMINISTRATOR} On the source, leave out the SET, so that its replicas get the account too. "
+            f"Then put user=dba and password=PASSWORD in the [client] group of {self.file}"
+        )
 
     def start(
         self,
