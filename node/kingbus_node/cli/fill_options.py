@@ -32,7 +32,8 @@ _OPTIONS: Final = (
                  help="How to copy --from. `auto` clones where the servers allow it, which restarts the new one."),
     click.option("--backup", metavar="ID", help="The backup to load. By default, the newest that fits."),
     click.option("--config", metavar="FILE", type=FILE,
-                 help="A node's configuration file, or its `archive` section, for backups in an object store."),
+                 help="A node's configuration file, or its `archive` section, for backups in an object store. "
+                      "By default, the settings in the cluster's directory."),
     archive_option,
     click.option("--source-defaults-file", metavar="FILE", type=FILE,
                  help="An option file with a login on the source, if that differs from --defaults-file."),

@@ -90,7 +90,7 @@ def add(
         from kingbus_node.jobs.copies.add import AddReplicaRequest, add_replica
         from kingbus_node.jobs.copies.report import FillReport
     with running_job(
-        server, client=client, directory=directory, config=fill.config, defaults_file=defaults_file, dry_run=dry_run
+        server, client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
     ) as context:
         if password_file is None and not context.cluster.files().exists:
             raise click.UsageError(

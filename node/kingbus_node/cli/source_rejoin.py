@@ -79,9 +79,7 @@ def rejoin_source(
             from kingbus_node.jobs.copies.inputs import read_account
             from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
         address, started = ServerAddress().convert(server, None, None), time.monotonic()
-        with running_job(
-            address, client=client, config=fill.config, defaults_file=defaults_file, dry_run=dry_run, yes=yes
-        ) as context:
+        with running_job(address, client=client, defaults_file=defaults_file, dry_run=dry_run, yes=yes) as context:
             account = None if user is None or password_file is None else read_account(user, password_file)
             outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir or Path(), rebuild))
         if form != "table":

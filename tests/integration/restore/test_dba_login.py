@@ -102,6 +102,5 @@ def test_root_that_logs_in_only_by_socket_gets_a_remedy_that_works(pool: Pool, t
     by_socket(sql)
     Path(path).write_text(f"{group}\n{user}\n{password}\n")
 
-    everything = ~Job(0)
-    with closing(DbaSession(Login.read(file), address, job=everything)) as session:
+    with closing(DbaSession(Login.read(file), address, job=~Job(0))) as session:  # fit for every job
         assert read_gtids(session).executed == gtids

@@ -12,7 +12,7 @@ from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.inputs import find_account, read_account, read_origin, with_archive
+from kingbus_node.jobs.copies.inputs import find_account, read_account, read_origin
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport
@@ -37,14 +37,12 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
     """Fill an empty server, make it a replica of the cluster, and wait until it has caught up."""
     fill = request.fill
     if request.password_file is None:
-        files = context.cluster.files()
-        account, fill = find_account(files, request.user, None, request.node_ca), with_archive(fill, files)
+        account = find_account(context.cluster.files(), request.user, None, request.node_ca)
     else:
         account = read_account(request.user or REPLICAS_USER, request.password_file, request.node_ca)
+    logins = read_logins(context, fill)
     with first_login():
-        session = log_in(
-            read_logins(context, fill), request.server, context.observer, "--source-defaults-file", Job.FILL
-        )
+        session = log_in(logins, request.server, context.observer, "--source-defaults-file", Job.FILL)
     with closing(session):
         cluster = read_cluster(context.client, fill.nodes)
-        return AddReplicaResult(NewReplica(session, cluster, read_origin(session, cluster, fill)).add(account))
+        return AddReplicaResult(NewReplica(session, cluster, read_origin(context, session, cluster, fill)).add(account))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +12,8 @@ from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.jobs.cluster_files.files import CONFIGURATION, REPLICAS_USER, ClusterFiles
+from kingbus_node.jobs.cluster_files.files import REPLICAS_USER, ClusterFiles
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill_options import FillOptions
@@ -35,12 +35,6 @@ def find_account(files: ClusterFiles, user: str | None, password_file: Path | No
     return ReplicationAccount(user, password, ca)
 
 
-def with_archive(options: FillOptions, files: ClusterFiles) -> FillOptions:
-    """Let the options read backups with the settings in the cluster's files, unless they name others."""
-    has_own = options.config is not None or files.config.archive.url is None
-    return options if has_own else replace(options, config=files.home / CONFIGURATION)
-
-
 def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAccount:
     try:
         return ReplicationAccount(user, text_files.read_password(password_file).decode(), ca)
@@ -48,11 +42,11 @@ def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAcc
         raise OperationError(f"--password-file {password_file}: expected a text file: {error}") from error
 
 
-def read_origin(session: DbaSession, cluster: ClusterView, options: FillOptions) -> Origin:
+def read_origin(context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions) -> Origin:
     file = options.source_defaults_file
     return Origin(
         login=session.login if file is None else Login.read(file),
-        open_archive=partial(_open_archive, cluster, options),
+        open_archive=partial(_open_archive, context, cluster, options),
         donor=options.donor,
         method=Method(options.method),
         backup=options.backup,
@@ -61,15 +55,19 @@ def read_origin(session: DbaSession, cluster: ClusterView, options: FillOptions)
     )
 
 
-def _open_archive(cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
+def _open_archive(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
     free_large_buffers()  # several threads download the parts of a backup
     if options.config is not None:
         return open_archive(load_archive_config(options.config).archive, options.archive)
-    url = cluster.client.archive().url
+    url, own = context.client.archive().url, context.cluster.archive_config()
+    is_directory = url is not None and url.startswith("file://")
+    # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
+    if own is not None and own.archive.url is not None and (own.archive.url == url or not is_directory):
+        return open_archive(own.archive, options.archive)
     instead = f"copy a running server, as with --from {cluster.source}"
     if url is None:
         raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
-    if not url.startswith("file://"):  # only the configuration has a store's endpoint and credentials
+    if not is_directory:  # only the configuration has a store's endpoint and credentials
         raise OperationError(
             f"to read the backups in {url}, give --config with a node's configuration file. Or {instead}", Reason.BACKUP
         )

@@ -32,7 +32,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.inputs import find_account, read_origin, with_archive
+from kingbus_node.jobs.copies.inputs import find_account, read_origin
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.replica import NewReplica
@@ -205,7 +205,7 @@ class _Addition:
         """Return the options that fill the server, once they have passed all checks. Without a backup, the donor is the
         source: a candidate could not be promoted while it is being copied.
         """
-        fill, silent = with_archive(self._request.fill, self._files), Observer(dry_run=True)
+        fill, silent = self._request.fill, Observer(dry_run=True)
         if not (fill.donor or fill.backup or fill.archive):
             try:
                 self._fill(fill, silent)
@@ -222,7 +222,7 @@ class _Addition:
     def _fill(self, fill: FillOptions, observer: Observer) -> None:
         account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
         with self._session(Job.FILL, observer) as session:
-            report = NewReplica(session, cluster, read_origin(session, cluster, fill)).add(account)
+            report = NewReplica(session, cluster, read_origin(self._context, session, cluster, fill)).add(account)
         for line in () if report is None or observer.dry_run else report.lines():
             observer.note(line)
 

@@ -57,5 +57,5 @@ class NewCopy:
         self.report = FillReport.read(self._session)
 
     def _replica(self) -> NewReplica:
-        origin = read_origin(self._session, self._cluster, self._options)
+        origin = read_origin(self._context, self._session, self._cluster, self._options)
         return NewReplica(self._session, self._cluster, origin)
