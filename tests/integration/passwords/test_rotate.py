@@ -232,11 +232,12 @@ def test_stopped_threads_a_leak_and_a_candidate_that_is_down(shell: Shell, pool)
 
     candidate.stop()
     assert "add --force" in site.refusal("kingbus passwords rotate kingbus kingbus_admin")
-    assert "discard repl" in reader.type("kingbus passwords rotate kingbus kingbus_admin repl --force")
+    rotated = json.loads(reader.type("kingbus passwords rotate kingbus kingbus_admin repl --force -o json 2>steps"))
+    assert [secret["name"] for secret in rotated["secrets"] if secret["old_valid"]] == ["repl"]
     assert "First run `kingbus passwords discard" in site.refusal("kingbus passwords rotate repl")
     candidate.start()
     replication.wait_caught_up(site.source, candidate)
-    reader.type("kingbus passwords discard repl")
+    assert json.loads(reader.type("kingbus passwords discard repl -o json 2>steps")) == {"discarded": ["repl"]}
     site.wait_healthy()
     reader.type("kingbus source promote db2:3306")
     candidate.sql("INSERT INTO shop.t VALUES ()")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 import threading
 from base64 import b64decode
@@ -125,8 +126,10 @@ def test_stock_mysql_gets_what_the_dry_run_prints_and_keeps_it(pool, monkeypatch
     assert len(ids) == 4
     before = files()
     executed.clear()
-    prepare(*servers)
+    result = json.loads(prepare(*servers, options="-o json").stdout)
     assert (executed, files()) == ([], before)
+    assert (result["servers"], result["work_left"]) == ([f"127.0.0.1:{server.port}" for server in servers], [])
+    assert result["next"][-1].startswith("kingbus replicas add")
 
     assert "may read, change and drop every table" in prepare(source, options="--rejoin rewind").output
     assert load(Path("cluster/kingbus.yaml"), {}).source.failover.rejoin == "rewind"

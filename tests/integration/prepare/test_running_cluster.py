@@ -162,7 +162,8 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
     wait_until(lambda: detach(db1), 60, "db1 to be detached")
     wait_until(lambda: replicas(reader).get(uuid) is False, 60, "the cluster to miss db1")
     wait_until(lambda: '"closed"' in reader.type("kingbus source primary -o json"), 60, "the leader to fence db1")
-    reader.type("kingbus candidates retire db1:3306")
+    retired = json.loads(reader.type("kingbus candidates retire db1:3306 -o json 2>steps"))
+    assert (retired["action"], retired["replica"], len(retired["candidates"])) == ("retired", False, 1)
     assert db1.sql("SELECT @@offline_mode, @@super_read_only") == [(1, 1)]
     assert uuid not in replicas(reader)
     output = reader.type("kingbus candidates retire db2:3306")
@@ -173,7 +174,8 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
     assert db2.sql("SELECT 1 FROM performance_schema.persisted_variables WHERE VARIABLE_NAME = 'offline_mode'") == []
     assert [one.port for one in source_settings(reader).servers] == [db3.port]
 
-    reader.type("kingbus candidates add db1:3306")  # it has data, but no replication
+    added = json.loads(reader.type("kingbus candidates add db1:3306 -o json 2>steps"))  # it has data, but no channel
+    assert (added["promotable"], added["protected"], added["work_left"]) == (True, True, [])
     db3.sql("INSERT INTO shop.t VALUES ()")
     for server in (db1, db2):
         wait_caught_up(db3, server)

@@ -130,7 +130,8 @@ def test_user_pages(pool, tmp_path, shells):
     assert "shop.card_numbers" in refused(reader, "kingbus users add few --include orders --query-as few")
 
     with closing(log_in(shell, "cdc")) as session:
-        reader.type("kingbus users remove cdc")
+        removed = json.loads(reader.type("kingbus users remove cdc -o json 2>steps"))
+        assert removed == {"user": "cdc", "dropped_account": "cdc"}
         wait_until(lambda: is_closed(session), 60, "the node to end the removed user's session")
     assert {"cdc", "orders_cdc"} & accounts(source) == {"orders_cdc"}
     for home in (cluster, machine(shell, 1) / "etc/kingbus"):
@@ -172,7 +173,8 @@ def test_users_in_a_cluster_with_failover(pool, tmp_path, shells):
     shell.wait("protection", protected=PROTECTED)
     reader.type("kingbus source promote db2:3306")
     shell.wait("protection after the switchover", protected=PROTECTED)
-    reader.type("kingbus users add source --include shop.card_numbers --query-as cdc --replace")
+    added = reader.type("kingbus users add source --include shop.card_numbers --query-as cdc --replace -o json 2>steps")
+    assert json.loads(added)["password_file"].endswith("cluster/source.2.password")
     readable = [may_read(shell, "source", f"shop.{name}", "source.2.password") for name in ("orders", "card_numbers")]
     assert readable == [False, True]
     listed = {user["user"]: user for user in json.loads(reader.type("kingbus users list -o json"))}
