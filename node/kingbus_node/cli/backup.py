@@ -1,51 +1,52 @@
-"""``kingbus backup``: stores, lists, verifies, fetches and deletes backups. No running cluster is needed."""
+"""``kingbus backup``: stores, lists, verifies, fetches and deletes backups."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import signal
 import sys
-import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.options import (
     DIR,
     FILE,
     ServerAddress,
-    archive_config_option,
     archive_option,
     defaults_file_option,
+    node_file_option,
 )
 from kingbus_node.cli.output import (
     Format,
     Report,
-    field,
-    items,
     output_option,
     print_result,
     printable,
     seconds,
     show,
     size,
-    text,
     utc,
 )
 from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.signals import interruptible
 
 if TYPE_CHECKING:
     from kingbus_node.archive.backups import Backup
-    from kingbus_node.archive.catalog import ArchiveCatalog
     from kingbus_node.archive.usable_backups import ListedBackup
+    from kingbus_node.jobs.context import JobContext
+
+_AGAIN: Final = "Run the same command again to start over"
 
 
 @click.group()
@@ -54,88 +55,96 @@ def backup() -> None:
 
 
 @contextlib.contextmanager
-def _reporting_errors() -> Iterator[None]:
-    """Turn the expected errors into messages, and make SIGTERM clean up as Ctrl-C does."""
+def _running(
+    config: Path | None,
+    archive: str | None = None,
+    *,
+    client: AdminClient | None = None,
+    defaults_file: Path | None = None,
+    dry_run: bool = False,
+) -> Iterator[JobContext]:
+    """Yield the context of a job that blocks in reads, and so needs an exception to stop at SIGTERM or Ctrl-C."""
     with needs_node_extra():
-        from kingbus_node.config.loader import ConfigError
-        from kingbus_node.dbserver.dba.errors import OperationError
-        from kingbus_node.dbserver.errors import ServerError
-        from kingbus_node.store.errors import StoreError
+        from kingbus_node.cli.job import running_job
 
-        before = signal.signal(signal.SIGTERM, signal.default_int_handler)
-        try:
-            yield
-        except (ConfigError, OperationError, ServerError, StoreError, OSError) as error:
-            raise click.ClickException(str(error)) from error
-        finally:
-            signal.signal(signal.SIGTERM, before)
-
-
-def _open_archive(path: Path, archive: str | None) -> ArchiveCatalog:
-    from kingbus_node.archive.select_archive import open_archive
-    from kingbus_node.config.loader import load_archive_config
-
-    return open_archive(load_archive_config(path).archive, archive)
+        with (
+            running_job(
+                client=client, config=config, archive=archive, defaults_file=defaults_file, dry_run=dry_run,
+                again=_AGAIN, script=False,
+            ) as context,
+            interruptible(),
+        ):  # fmt: skip
+            yield context
 
 
 @backup.command()
 @click.option(
     "--from",
     "address",
-    required=True,
     type=ServerAddress(),
-    help="The source or, with GTIDs, better one of its replicas.",
+    help="The server to back up. By default, a replica of the cluster that has caught up, or else the source.",
 )
 @click.option(
     "--command",
     metavar="COMMAND",
-    help="Store the standard output of this bash command instead of a dump: a backup of the same server by any tool.",
+    help="Store the standard output of this bash command instead of a dump: a backup of --from by any tool.",
 )
 @defaults_file_option
-@archive_config_option
+@node_file_option
 @archive_option
 @output_option
+@with_client
 def create(
-    address: Address, command: str | None, defaults_file: Path | None, path: Path, archive: str | None, form: Format
+    client: AdminClient,
+    address: Address | None,
+    command: str | None,
+    defaults_file: Path | None,
+    config: Path | None,
+    archive: str | None,
+    form: Format,
 ) -> None:
     """Dump a server into the archive, with the fingerprints of its tables.
 
     Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL or a
     write to a table outside InnoDB during the dump makes the command fail.
-    """
-    with _reporting_errors():
-        from kingbus_node.dbserver.dba.login import Login
-        from kingbus_node.jobs.recovery.backup.create import create_backup
 
-        login, catalog = Login.read(defaults_file), _open_archive(path, archive)
-        title, warnings = f"Backing up {address}", list[str]()
-        with waiting(title) as update:
-            made = create_backup(
-                catalog, login, address, command, lambda done: update(f"{title}: {size(done)}"), warnings.append
-            )
-    for warning in warnings:
+    With --from, no running cluster is needed.
+    """
+    if address is None and command is not None:
+        raise click.UsageError("--command needs --from, with the server that it backs up")
+    with (
+        _running(config, archive, client=client, defaults_file=defaults_file) as context,
+        waiting(f"Backing up {address or 'a server'}") as update,
+    ):
+        from kingbus_node.jobs.recovery.backup.create import BackupRequest, create_backup
+
+        result = create_backup(
+            context, BackupRequest(address, command), lambda server, done: update(f"Backing up {server}: {size(done)}")
+        )
+    made = result.backup
+    for warning in result.warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)
     message = (
-        f"Created backup {made.id} of {address} in {seconds(made.finished - made.started)}: {size(made.bytes)}, "
+        f"Created backup {made.id} of {made.server} in {seconds(made.finished - made.started)}: {size(made.bytes)}, "
         f"{size(made.stored_bytes)} in the archive, at {made.position or made.gtids_after or 'no transaction'}"
     )
     print_result(_manifest(made), form, printable(message))
 
 
 @backup.command("list")
-@archive_config_option
+@node_file_option
 @archive_option
 @output_option
-def list_(path: Path, archive: str | None, form: Format) -> None:
+def list_(config: Path | None, archive: str | None, form: Format) -> None:
     """List the backups, and the times that each can restore with the archived binlogs.
 
     It checks that no object is missing. `kingbus archive verify` also reads them all.
     """
-    with _reporting_errors():
+    with _running(config, archive) as context:
         from kingbus_node.archive.usable_backups import list_backups
 
-        listed = list_backups(_open_archive(path, archive))
-    show({"backups": [_describe(item) for item in listed]}, form, _report)
+        listed = list_backups(context.open_archive())
+    show({"backups": [_describe(item) for item in listed]}, form, lambda _: _report(listed))
 
 
 def _manifest(made: Backup) -> dict[str, object]:
@@ -163,32 +172,29 @@ def _describe(listed: ListedBackup) -> dict[str, object]:
     }
 
 
-def _report(response: object) -> Report:
-    def row(item: object) -> list[str]:
-        times = f"{utc(field(item, 'restorable_from'))} to {utc(field(item, 'restorable_until'))}"
-        named = [text(field(item, key)) for key in ("id", "kind", "server")]
-        return [
-            *named,
-            size(field(item, "stored_bytes")),
-            text(field(item, "state")),
-            _verified(item),
-            text(field(item, "problem") or times),
-        ]
+def _report(listed: Sequence[ListedBackup]) -> Report:
+    def row(item: ListedBackup) -> list[str]:
+        made = item.backup
+        about = ["-"] * 3 if made is None else [made.kind.value, made.server or "-", size(made.stored_bytes)]
+        since, until = item.restorable or (None, None)
+        return [item.id, *about, item.state.value, _verified(item), item.problem or f"{utc(since)} to {utc(until)}"]
 
-    if not (rows := [row(item) for item in items(field(response, "backups"))]):
+    if not listed:
         return Report().pairs({"Backups": "none: take one with `kingbus backup create`"})
-    return Report().table(("id", "kind", "host", "size", "state", "verified", "restores"), rows)
+    return Report().table(("id", "kind", "host", "size", "state", "verified", "restores"), list(map(row, listed)))
 
 
-def _verified(item: object) -> str:
+def _verified(item: ListedBackup) -> str:
     """Describe the last verification that loaded a backup, or that replayed an earlier one up to it."""
-    if (latest := field(item, "verification")) is None:
+    from kingbus_node.archive.verification_records import VerificationOutcome
+
+    if not item.verifications:
         return "-"
-    outcome = text(field(latest, "outcome"))
-    remarks = [] if outcome == "verified" else [outcome.replace("_", " ")]
-    if field(latest, "backup") != field(item, "id"):
+    latest = item.verifications[-1]
+    remarks = [] if latest.outcome is VerificationOutcome.VERIFIED else [latest.outcome.value.replace("_", " ")]
+    if latest.backup != item.id:
         remarks.append("as target")
-    return utc(field(latest, "finished")) + (f" ({', '.join(remarks)})" if remarks else "")
+    return utc(latest.finished) + (f" ({', '.join(remarks)})" if remarks else "")
 
 
 @backup.command()
@@ -202,7 +208,7 @@ def _verified(item: object) -> str:
 @click.option("--backup", "backup_id", metavar="ID", help="The backup to load. By default, the one before the newest.")
 @connections_option
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
-@archive_config_option
+@node_file_option
 @defaults_file_option
 @click.option(
     "--listen",
@@ -222,7 +228,7 @@ def verify(
     backup_id: str | None,
     connections: int,
     dry_run: bool,
-    path: Path,
+    config: Path | None,
     defaults_file: Path | None,
     listen: Address | None,
     archive: str | None,
@@ -236,14 +242,17 @@ def verify(
 
     The result is recorded in the archive, for `kingbus backup list`, status and the metrics.
     """
-    with _reporting_errors():
-        from kingbus_node.cli.backup_verify import VerifyOptions, run
-
-        run(
-            VerifyOptions(
-                server, backup_id, dry_run, path, defaults_file, listen, archive, cache_dir, form, connections
-            )
-        )
+    with needs_node_extra():
+        from kingbus_node.cli.backup_verify import print_plan, print_verification
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.recovery.restore.verify_backup import VerifyRequest, verify_backup
+    request = VerifyRequest(server, backup_id, connections, listen, cache_dir)
+    with running_job(
+        config=config, archive=archive, defaults_file=defaults_file, dry_run=dry_run, again=_AGAIN, script=False
+    ) as context:
+        result = verify_backup(context, request, partial(print_plan, server, form, dry_run=dry_run))
+    if result is not None:
+        print_verification(result, form)
 
 
 @backup.command()
@@ -254,64 +263,50 @@ def verify(
     type=FILE,
     help="Write to this new file, which appears only once it is whole, instead of the standard output.",
 )
-@archive_config_option
-def fetch(backup_id: str, file: Path | None, path: Path) -> None:
+@node_file_option
+@output_option
+def fetch(backup_id: str, file: Path | None, config: Path | None, form: Format) -> None:
     """Write out a backup: a dump's SQL, or the output of its --command.
 
     It exits with 1 at the first damaged or missing part, so use `set -o pipefail` in a pipeline.
     """
+    if file is None and form != "table":
+        raise click.UsageError("--output needs --file, because the backup itself goes to the standard output")
     if file is None and sys.stdout.isatty():
         raise click.UsageError("a backup does not belong on a terminal: redirect the output, or use --file")
     if file is not None and os.path.lexists(file):
         raise click.UsageError(f"{file} already exists: --file needs the name of a new file")
-    with _reporting_errors():
-        from kingbus_node.archive.backups import BackupStore
-        from kingbus_node.archive.format import Keys
-        from kingbus_node.archive.patient_bucket import PatientBucket
-        from kingbus_node.config.loader import load_archive_config
+    with _running(config) as context:
+        from kingbus_node.jobs.recovery.backup.fetch import fetch_backup
 
-        settings = load_archive_config(path).archive  # a backup is of use even if the binlogs are unreadable
-        if settings.url is None:
-            raise click.ClickException(f"{path} does not set archive.url")
-        store = BackupStore(PatientBucket(settings), Keys.read(settings.encryption.key_file))
-        chunks = store.read(store.get(backup_id))
+        chunks = fetch_backup(context, backup_id)
         if file is None:
             sys.stdout.buffer.writelines(chunks)
             sys.stdout.buffer.flush()
         else:
             with whole_file(file) as out:
                 out.writelines(chunks)
+            if form != "table":
+                print_result({"id": backup_id, "file": str(file), "bytes": file.stat().st_size}, form, "")
 
 
 @backup.command()
 @click.option("--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep.")
 @click.option("--dry-run", is_flag=True, help="Print what would be deleted, and delete nothing.")
-@archive_config_option
+@node_file_option
 @archive_option
-def prune(keep: int, dry_run: bool, path: Path, archive: str | None) -> None:
+@output_option
+def prune(keep: int, dry_run: bool, config: Path | None, archive: str | None, form: Format) -> None:
     """Delete all but the newest backups, and never the last usable one.
 
     Only usable backups count towards --keep. It also deletes what killed runs of `create` left more than a day ago.
     It deletes no binlogs.
     """
-    with _reporting_errors():
-        from kingbus_node.archive.backups import BackupStore
-        from kingbus_node.archive.usable_backups import BackupState, list_backups
-        from kingbus_node.archive.verification_records import outdated_records
-        from kingbus_node.jobs.recovery.backup.prune import abandoned_backups, surplus_backups
+    verb = "Would delete" if dry_run else "Deleted"
+    with _running(config, archive, dry_run=dry_run) as context:
+        from kingbus_node.jobs.recovery.backup.prune import prune_backups
 
-        catalog = _open_archive(path, archive)
-        store, listed = BackupStore(catalog.bucket, catalog.keys), list_backups(catalog)
-        surplus = [item.id for item in surplus_backups(listed, keep)]
-        abandoned = abandoned_backups(store.stored_parts(), store.ids(), time.time())
-        for what, ids in (("backup", surplus), ("the unfinished backup", abandoned)):
-            for backup_id in ids:
-                if not dry_run:
-                    store.delete(backup_id)
-                click.echo(f"{'Would delete' if dry_run else 'Deleted'} {what} {backup_id}")
-        if not dry_run:
-            for record in outdated_records(store.verifications(), store.ids()):
-                store.delete_verification(record.id)
-    usable = sum(item.state is BackupState.USABLE and item.id not in surplus for item in listed)
-    advice = "" if usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
-    click.echo(f"Backups kept: {len(listed) - len(surplus)}, usable: {usable}.{advice}")
+        result = prune_backups(context, keep, lambda what: click.echo(f"{verb} {what}", err=form != "table"))
+    advice = "" if result.usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
+    message = f"Backups kept: {result.kept}, usable: {result.usable}.{advice}"
+    print_result({**asdict(result), "dry_run": dry_run}, form, message)

@@ -9,6 +9,7 @@ import click
 EXAMPLES: Final = """
 kingbus archive status
 kingbus archive verify --config /etc/kingbus/kingbus.yaml
+kingbus backup create
 kingbus backup create --config /etc/kingbus/kingbus.yaml --from db2:3306
 kingbus backup fetch 20261215T020000.118Z-5f0c3a --config /etc/kingbus/kingbus.yaml --file backup.sql
 kingbus backup list --config /etc/kingbus/kingbus.yaml

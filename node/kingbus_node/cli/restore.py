@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import errno
 import os
-import tempfile
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,18 +14,19 @@ import click
 
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
-from kingbus_node.cli.options import DIR, FILE, archive_option, config_option, defaults_file_option
+from kingbus_node.cli.options import DIR, FILE, archive_option, defaults_file_option, node_file_option
+from kingbus_node.cli.output import Format, output_option, print_result
 from kingbus_node.cli.table_option import table_option
 from kingbus_node.cli.times import parse_time
+from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import whole_file
 
 if TYPE_CHECKING:
-    from kingbus_node.config.schema import ServeSettings
+    from kingbus_node.dbserver.dba.observer import Observer
+    from kingbus_node.jobs.recovery.restore.job import ServeRequest
     from kingbus_node.jobs.recovery.restore.served_log import Restore
     from kingbus_node.jobs.recovery.restore.target import RestoreTarget
     from kingbus_node.serve.connections import ReplicaReport
-    from kingbus_node.util.addresses import Address
-    from kingbus_node.util.signals import ShutdownSignal
 
 _POLL_INTERVAL: Final = 1.0
 _PORT: Final = 3307
@@ -58,7 +58,7 @@ _PORT: Final = 3307
 )
 @connections_option
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
-@config_option("A node's configuration file, or a file with only its `archive` section.")
+@node_file_option
 @defaults_file_option
 @click.option(
     "--listen",
@@ -79,6 +79,7 @@ _PORT: Final = 3307
     type=FILE,
     help="Write the SQL for the server to FILE, with a one-time account. The file is deleted when this command ends.",
 )
+@output_option
 def restore(
     into: str | None,
     until: str | None,
@@ -91,13 +92,14 @@ def restore(
     accept_differences: bool,
     connections: int,
     dry_run: bool,
-    path: Path,
+    config: Path | None,
     defaults_file: Path | None,
     listen: str | None,
     archive: str | None,
     cache_dir: Path | None,
     old_dir: Path | None,
     sql: Path | None,
+    form: Format,
 ) -> None:
     """Restore a server to a time, a GTID or a binlog position, from the archive.
 
@@ -120,69 +122,44 @@ def restore(
     if sql is not None and os.path.lexists(sql):
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
     with needs_node_extra():
-        from kingbus_node.archive.select_archive import open_archive
-        from kingbus_node.cli import restore_into
-        from kingbus_node.cli.job import Progress
-        from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
-        from kingbus_node.dbserver.dba.errors import OperationError
-        from kingbus_node.dbserver.dba.login import Login
-        from kingbus_node.dbserver.dba.privileges import Job
-        from kingbus_node.dbserver.errors import ServerError
-        from kingbus_node.jobs.copies.logins import log_in
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.cli.restore_into import print_plan, print_restore
+        from kingbus_node.jobs.recovery.restore.job import (
+            RestoreServerRequest,
+            ServeRequest,
+            restore_server,
+            serve_restore,
+        )
         from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
-        from kingbus_node.jobs.recovery.restore.served_log import Restore
         from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns
-        from kingbus_node.serve.tls import TlsError
-        from kingbus_node.serve.users import UsersError
-        from kingbus_node.store.errors import StoreError
-        from kingbus_node.util import logging_setup
-        from kingbus_node.util.addresses import MYSQL_PORT, Address
-        from kingbus_node.util.signals import catch_shutdown_signals
-    target = _target(until, until_gtid, before_gtid, until_position)
+    target, cache_dir = _target(until, until_gtid, before_gtid, until_position), cache_dir or old_dir
     try:
-        tables = parse_patterns(tables).include if tables else ()
+        tables = parse_patterns(tables).include
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--table") from error
     try:
-        config = load_archive_config(path)
         address = None if listen is None else Address.parse(listen, _PORT)
-        logging_setup.configure("warning", "text")
-        if config.archive.url is None:
-            raise click.ClickException(f"{path} does not set archive.url")
-        with (
-            catch_shutdown_signals() as stop_signal,
-            tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir or old_dir) as temp,
-        ):
-
-            def find_target() -> Restore:
-                catalog = open_archive(config.archive, archive)
-                return Restore(catalog, Path(temp) / "binlogs", config.archive.cache, target)
-
-            click.echo(f"Searching for the stop position in {config.archive.url} …", err=True)
-            if into is None:
-                with closing(find_target()) as recovery:
-                    address = address or Address("0.0.0.0", _PORT)
-                    _serve(recovery, target, config.serve, address, Path(temp), sql, stop_signal)
-                return
-            server, login = Address.parse(into, MYSQL_PORT), Login.read(defaults_file)
-            request = RestoreRequest(
-                backup, skip_gtid, configured_servers(path), accept_differences, tables=tables, connections=connections
-            )
-            observer = Progress(stop_signal, dry_run=dry_run, again=restore_into.how_to_continue(request))
-            with (
-                closing(restore_into.await_target(find_target, target, config.archive.interval, observer)) as recovery,
-                closing(log_in([login], server, observer, "--defaults-file", Job.FILL)) as session,
-            ):
-                restore_into.run(
-                    recovery, session, request, observer, config.serve, address, Path(temp), dry_run=dry_run
-                )
-    except ServerError as error:
-        raise click.ClickException(f"{into}: {error}") from error
-    except (ConfigError, StoreError, UsersError, TlsError, OperationError, OSError, ValueError) as error:
-        if isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
-            where = listen or f"0.0.0.0:{_PORT}"
-            raise click.ClickException(f"cannot listen on {where}: {error.strerror}. Change --listen") from error
+        server = None if into is None else Address.parse(into, MYSQL_PORT)
+    except ValueError as error:
         raise click.ClickException(str(error)) from error
+    if server is None:
+        serving = ServeRequest(target, address or Address("0.0.0.0", _PORT), cache_dir, one_time_user=sql is not None)
+        with (
+            running_job(config=config, archive=archive, again="Run the same command again") as context,
+            serve_restore(context, serving) as (recovery, statements),
+        ):
+            _show_serving(serving, recovery, statements, sql, form, context.observer)
+        return
+    choices = RestoreRequest(
+        backup, skip_gtid, accept_differences=accept_differences, tables=tables, connections=connections
+    )
+    request = RestoreServerRequest(server, target, choices, address, cache_dir)
+    with running_job(
+        config=config, archive=archive, defaults_file=defaults_file, dry_run=dry_run, again=request.how_to_continue,
+        script=False,
+    ) as context:  # fmt: skip
+        result = restore_server(context, request, partial(print_plan, server, form))
+    print_restore(server, form, result)
 
 
 def _target(
@@ -211,22 +188,15 @@ def _target(
     )
 
 
-def _serve(
-    recovery: Restore,
-    target: RestoreTarget,
-    serve: ServeSettings,
-    address: Address,
-    directory: Path,
-    sql: Path | None,
-    stop_signal: ShutdownSignal,
+def _show_serving(
+    request: ServeRequest, recovery: Restore, statements: str, sql: Path | None, form: Format, observer: Observer
 ) -> None:
-    """Print or write the SQL script, and serve the binlogs until Ctrl-C."""
-    from kingbus_node.jobs.recovery.restore.script import start_serving
+    """Print or write the SQL script, and then the servers' progress until Ctrl-C."""
+    from kingbus_node.dbserver.dba.errors import OperationError
 
-    statements = start_serving(recovery, serve, address, directory, one_time_user=sql is not None)
     if recovery.end is None:
         note = f"The archive ends at {recovery.describe_end()}, and all of it is served."
-        if target.timestamp is not None:
+        if request.target.timestamp is not None:
             note += " Later commits, if any, are not archived yet: see kingbus archive status."
             statements += f"  SELECT '{note}' AS 'Note';\n"  # for a user who sees only the SQL client
         click.echo(note, err=True)
@@ -241,20 +211,27 @@ def _serve(
             with whole_file(sql, replace=False) as file:
                 file.write(statements.encode())
             stack.callback(sql.unlink, missing_ok=True)
-            # the client's `source` command would continue after an error
-            statements = f"  {recovery.state.flavor} < {sql}\n"
-        click.echo(f"The restore ends at {recovery.state.executed}. Load the backup, then run on the server:\n")
-        click.echo(f"{statements}\nPress Ctrl-C when all servers have finished.")
-        reporter = _ProgressReporter(recovery)
-        while not stop_signal.wait(_POLL_INTERVAL):
-            reporter.poll()
+        # the client's `source` command would continue after an error
+        shown = statements if sql is None else f"  {recovery.state.flavor} < {sql}\n"
+        fields = {"target": str(recovery.state.executed), "listen": str(request.listen)}
+        print_result(
+            fields | {"sql": None if sql else statements, "sql_file": sql and str(sql)},
+            form,
+            f"The restore ends at {recovery.state.executed}. Load the backup, then run on the server:\n\n"
+            f"{shown}\nPress Ctrl-C when all servers have finished.",
+        )
+        reporter = _ProgressReporter(recovery, err=form != "table")
+        with suppress(OperationError):  # Ctrl-C is the regular end
+            while True:
+                observer.check_interrupt(_POLL_INTERVAL)
+                reporter.poll()
 
 
 class _ProgressReporter:
     """Prints the progress of each server that replicates from ``kingbus restore``, and any errors, when they change."""
 
-    def __init__(self, recovery: Restore) -> None:
-        self._restore = recovery
+    def __init__(self, recovery: Restore, *, err: bool) -> None:
+        self._restore, self._err = recovery, err
         self._printed: dict[str, str] = {}
         self._first_index: dict[str, int] = {}  # the log index at which each server was first seen
 
@@ -266,7 +243,7 @@ class _ProgressReporter:
     def _print(self, name: str, text: str, identity: str = "") -> None:
         if text and self._printed.get(name + identity) != text:
             self._printed[name + identity] = text
-            click.echo(f"{time.strftime('%H:%M:%S')} {name}: {text}")
+            click.echo(f"{time.strftime('%H:%M:%S')} {name}: {text}", err=self._err)
 
     def _describe(self, replica: ReplicaReport) -> str:
         if replica.last_seen:

@@ -1,122 +1,67 @@
-"""Prints the plan, the progress and the result of ``kingbus restore --into``. Needs the ``node`` extra."""
+"""Prints the plan and the result of ``kingbus restore --into``. Needs the ``node`` extra."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
-from pathlib import Path
 from typing import Final
 
 import click
 
 from kingbus_node.cli import output
-from kingbus_node.cli.job import Progress
-from kingbus_node.config.schema import ServeSettings
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.copies.fill import SqlDump
-from kingbus_node.jobs.recovery.restore.into import RestoreInto
+from kingbus_node.jobs.recovery.restore.job import RestoreResult
 from kingbus_node.jobs.recovery.restore.kept_mistakes import SHOWN, KeptMistakes
-from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestoreRequest
-from kingbus_node.jobs.recovery.restore.served_log import NotArchivedError, Restore
+from kingbus_node.jobs.recovery.restore.plan import RestorePlan
+from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import has_gtid
 from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection
-from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.allocator import free_large_buffers
 from kingbus_node.util.listing import list_some
 
-_AGAIN: Final = "Run the same command again to continue"
 _SHOWN_TABLES: Final = 20
-_MAX_ARCHIVE_WAIT: Final = 120.0
 
 
-def how_to_continue(request: RestoreRequest) -> str:
-    return _AGAIN if request.tables else f"{_AGAIN}; once a backup is loaded, it needs the source's login"
+def print_plan(server: Address, form: output.Format, plan: RestorePlan, restore: Restore) -> None:
+    lines = (
+        [] if restore.end is not None else [f"The archive ends at {restore.describe_end()}, and all of it is restored."]
+    )
+    for line in (*lines, *_describe(plan, server)):
+        click.echo(output.printable(line), err=form != "table")
 
 
-def await_target(find: Callable[[], Restore], target: RestoreTarget, interval: float, observer: Progress) -> Restore:
-    """Return the restore, after waiting for the cluster's next uploads if the target is not archived yet. `interval`
-    is ``archive.interval``. Raises StoreError.
-    """
-    patience = min(2 * interval + 3, _MAX_ARCHIVE_WAIT)
-    deadline, is_told = time.monotonic() + patience, False
-    if target.timestamp is not None:  # what was committed by then is archived by now, if it ever will be
-        deadline += min(0.0, target.timestamp / 1e6 - time.time())
-    while True:
-        try:
-            return _if_complete(find(), target)
-        except NotArchivedError:
-            if time.monotonic() > deadline:
-                raise
-        if not is_told:
-            click.echo("The target is not archived yet. Waiting for the next upload …", err=True)
-            is_told = True
-        observer.check_interrupt(1.0)
-
-
-def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
-    """Return the restore, unless commits before its target time may be missing from the archive."""
-    if target.timestamp is None or restore.end is not None or restore.state.timestamp * 1_000_000 > target.timestamp:
-        return restore
-    try:
-        raise NotArchivedError(
-            f"the archive ends at {restore.describe_end()}, before the target, and the source may have committed more. "
-            "See `kingbus archive status`, or to restore all that is archived, leave out --until"
+def print_restore(server: Address, form: output.Format, result: RestoreResult) -> None:
+    """Print the result. Raises ClickException if rows keep a skipped change, unless the user accepts that."""
+    plan, kept = result.plan, result.kept
+    if kept is None:
+        outcome = ["This was a dry run: nothing was changed."]
+    else:
+        what = server if plan.tables is None else f"{_list_tables(plan.tables)} on {server}"
+        outcome = [f"Restored {what} up to {str(plan.target) or 'before the first transaction'}."]
+        outcome += _describe_kept(kept) if kept else ()
+    output.print_result(_fields(server, result), form, "\n".join(map(output.printable, [*result.notes, *outcome])))
+    if kept and not plan.request.accept_differences:
+        raise click.ClickException(
+            f"the restore of {server} is complete, but those rows may still have the values that were to be left out. "
+            "Correct them from a second restore with --before-gtid, or accept them with --accept-differences. See "
+            "docs/reference/restore.md#leave-one-transaction-out"
         )
-    finally:
-        restore.close()
 
 
-def run(
-    restore: Restore,
-    session: DbaSession,
-    request: RestoreRequest,
-    observer: Progress,
-    serve: ServeSettings,
-    listen: Address | None,
-    directory: Path,
-    *,
-    dry_run: bool,
-) -> None:
-    """Print the plan, and unless `dry_run`, carry it out."""
-    free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
-    into = RestoreInto(restore, session)
-    plan = into.plan(request)
-    if restore.end is None:
-        click.echo(f"The archive ends at {restore.describe_end()}, and all of it is restored.")
-    for line in _describe(plan, session.address):
-        click.echo(output.printable(line))
-    if dry_run:
-        for note in () if plan.tables is None else plan.tables.notes():
-            click.echo(output.printable(note))
-        click.echo("This was a dry run: nothing was changed.")
-        return
-    try:
-        notes = into.run(plan, serve, listen, directory)
-        kept = into.kept_mistakes(plan)
-    except Disconnected as error:
-        raise OperationError(
-            f"lost the connection to {session.address}: {error}. {how_to_continue(request)}"
-        ) from error
-    finally:
-        observer.clear()
-    for note in notes:
-        click.echo(output.printable(note))
-    what = session.address if plan.tables is None else f"{_list_tables(plan.tables)} on {session.address}"
-    click.echo(output.printable(f"Restored {what} up to {str(plan.target) or 'before the first transaction'}."))
-    if kept:
-        for line in _describe_kept(kept):
-            click.echo(output.printable(line))
-        if not request.accept_differences:
-            raise OperationError(
-                f"the restore of {session.address} is complete, but those rows may still have the values that were to "
-                "be left out. Correct them from a second restore with --before-gtid, or accept them with "
-                "--accept-differences. See docs/reference/restore.md#leave-one-transaction-out",
-                Reason.DIFFERS,
-            )
+def _fields(server: Address, result: RestoreResult) -> dict[str, object]:
+    plan, kept = result.plan, result.kept or KeptMistakes({}, (), {})
+    return {
+        "server": str(server),
+        "action": "unchanged" if plan.is_done else "restored",
+        "dry_run": result.kept is None,
+        "backup": None if plan.dump is None else plan.dump.name,
+        "target": str(plan.target),
+        "tables": None if plan.tables is None else [str(table) for table in plan.tables.kept],
+        "skipped": list(plan.skipped),
+        "kept_changes": {**dict.fromkeys(map(str, kept.unknown)), **{str(name): n for name, n in kept.counts.items()}},
+        "kept_rows": [{"table": str(row.table), "key": row.key, "gtid": row.gtid} for row in kept.rows],
+        "notes": list(result.notes),
+    }
 
 
 def _describe_kept(kept: KeptMistakes) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from unittest import mock
 
@@ -120,6 +121,8 @@ def shop(request: pytest.FixtureRequest, module_pool: Pool):
 def test_table_comes_back_with_its_triggers_and_without_its_parent(shop: DroppedShop) -> None:
     server, arguments = shop.empty_server(), ("--table", "shop.orders", "--before-gtid", shop.truncate)
     own = accounts(server)
+    planned = json.loads(shop.cli(server, "--table", "orders", *arguments[2:], "--dry-run", "-o", "json").stdout)
+    assert (planned["action"], planned["backup"], planned["tables"]) == ("restored", shop.backup, ["shop.orders"])
     output = shop.cli(server, *arguments).stdout
     shop.assert_only("shop.orders")
     assert len(shop.before["shop.orders"].triggers) == 2

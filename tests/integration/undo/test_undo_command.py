@@ -9,12 +9,12 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import click
 import pytest
 from support.servers.chain import NO_GTIDS
 from support.servers.undo_site import MARIADB, MYSQL, UndoSite, rows_of
 from unit.cli.runner import kingbus
 
-from kingbus_node.cli.binlogs import undo_run
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.recovery.undo import plan, survey
@@ -487,7 +487,7 @@ def test_interrupted_undo_continues_and_keeps_its_list(site, monkeypatch):
 def test_changes_during_the_question_are_noticed(site, monkeypatch, meanwhile, code):
     site.run(TABLE)
     names = site.mistake(UPDATE)
-    monkeypatch.setattr(undo_run, "_confirm", lambda: site.run(meanwhile))
+    monkeypatch.setattr(click, "confirm", lambda *_, **__: site.run(meanwhile) or True)
     assert site.command(*names).exit_code == code
     assert site.run("SELECT n FROM t WHERE id > 1 ORDER BY id") == [(12,), (13,)]
 

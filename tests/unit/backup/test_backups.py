@@ -13,6 +13,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+import yaml
 from click.testing import CliRunner, Result
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -173,6 +174,40 @@ def test_fetch_refuses_unknown_id_and_existing_file(make) -> None:
     for wrong in ("../a/00000000000000000001", new_backup_id(0)):
         assert "there is no backup" in archive.run("backup", "fetch", wrong).stderr
     assert archive.run("backup", "fetch", archive.add(1), "--file", archive.config).exit_code == 2
+
+
+def test_commands_take_the_archive_from_the_clusters_directory(make, tmp_path: Path, monkeypatch) -> None:
+    def run(*words: str, code: int = 0) -> str:
+        result = CliRunner().invoke(main, [*words, "-o", "json"], catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return result.stdout
+
+    archive, directory, file = make(), tmp_path / "prod", str(tmp_path / "out")
+    old, new = archive.add(1), archive.add(2)
+    monkeypatch.setenv("KINGBUS_CLUSTER_DIR", str(directory))
+    run("backup", "list", code=2)
+    directory.mkdir()
+    run("backup", "list", code=1)
+    source = {"endpoints": ["db1:3306"], "user": "kingbus", "password_file": "source.password"}
+    settings = {"node": {"name": "a"}, "source": source, **yaml.safe_load(archive.config.read_text())}
+    (directory / "kingbus.yaml").write_text(yaml.safe_dump(settings))
+    assert [item["id"] for item in json.loads(run("backup", "list"))["backups"]] == [old, new]
+    assert json.loads(run("binlogs", "search", "--from-archive", "--table", "other")) == []
+    run("backup", "fetch", new, code=2)
+    assert json.loads(run("backup", "fetch", new, "--file", file)) == {
+        "id": new,
+        "file": file,
+        "bytes": sum(map(len, PARTS)),
+    }
+    pruned = {"deleted": [old], "deleted_unfinished": [], "kept": 1, "usable": 1}
+    assert json.loads(run("backup", "prune", "--keep=1", "--dry-run")) == pruned | {"dry_run": True}
+    assert json.loads(run("backup", "prune", "--keep=1")) == pruned | {"dry_run": False}
+
+
+def test_command_needs_the_server_that_it_backs_up(make) -> None:
+    result = make().run("backup", "create", "--command", "echo data")
+    assert result.exit_code == 2
+    assert "--command needs --from" in result.stderr
 
 
 def test_manifest_is_not_written_without_all_parts(make) -> None:

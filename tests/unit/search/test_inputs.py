@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from contextlib import contextmanager
 
-import click
 import pytest
 from unit.cli.runner import kingbus
 from unit.restore.histories import MINUTE, Source, archived
@@ -13,7 +12,7 @@ from unit.restore.histories import MINUTE, Source, archived
 from kingbus_node.admin.binlog_search import _with_gaps
 from kingbus_node.api.binlogs import Binlog
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.connection import NoResponseError
+from kingbus_node.api.connection import NoResponseError, RefusedError
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.binlog.constants import BINLOG_MAGIC, Flavor
 from kingbus_node.binlog.mariadb import MariadbState
@@ -114,11 +113,14 @@ def node(monkeypatch):
     """Fake a node with five files of one transaction each. Return its listing; a file with `fails` is cut short."""
     source = Source(Flavor.MARIADB)
     events = {f"binlog.{number}": b"".join(source.transaction()) for number in range(1, 6)}
-    files = [{"name": name, "last_time": at // 1_000_000} for name, (_, at) in zip(events, source.commits, strict=True)]
+    files = [
+        {"name": name, "size": 0, "closed": True, "last_time": at // 1_000_000}
+        for name, (_, at) in zip(events, source.commits, strict=True)
+    ]
 
     def get(_client, path, _seconds):
         if path != "/v1/binlogs":
-            raise click.ClickException("there is no such transaction")
+            raise RefusedError("there is no such transaction", 404)
         return files
 
     @contextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,16 +15,14 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.binlog.table_names import ChangeKind, TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import FILE, archive_option
+from kingbus_node.cli.options import FILE, archive_option, default_directory
 from kingbus_node.cli.output import printable, size, utc
 from kingbus_node.cli.table_option import table_option
 from kingbus_node.cli.times import parse_range
+from kingbus_node.util.signals import interruptible
 
 if TYPE_CHECKING:
-    from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
-    from kingbus_node.jobs.recovery.search.archive import ArchivedBinlogs
-    from kingbus_node.jobs.recovery.search.model import Criteria
-    from kingbus_node.jobs.recovery.search.search import Search
+    from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult
 
 _SECOND: Final = 1_000_000
 
@@ -45,9 +43,10 @@ _SECOND: Final = 1_000_000
     help="Only changes of at least N rows, and those whose number of rows is unknown.",
 )  # fmt: skip
 @click.option("--rows", is_flag=True, help="Also print the values of the rows, and whole statements.")
+@click.option("--from-archive", is_flag=True, help="Search the archive instead of the running cluster.")
 @click.option(
-    "--config", "path", metavar="FILE", type=FILE,
-    help="Search the archive instead of a cluster: a node's configuration file, or only its `archive` section.",
+    "--config", metavar="FILE", type=FILE,
+    help="Search the archive that this file names: a node's configuration file, or only its `archive` section.",
 )  # fmt: skip
 @archive_option
 @click.option(
@@ -64,7 +63,8 @@ def search(
     until: str | None,
     min_rows: int,
     rows: bool,
-    path: Path | None,
+    from_archive: bool,
+    config: Path | None,
     archive: str | None,
 ) -> None:
     """List the transactions that changed a table, oldest first, with the GTID for kingbus binlogs undo.
@@ -75,45 +75,39 @@ def search(
     A time without a zone is in this machine's time zone. The output shows all times in UTC. ROWS is ? if the binlog has
     the statement instead of its rows. The command exits with 1 if part of the range could not be searched.
     """
-    if archive is not None and path is None:
-        raise click.UsageError("--archive requires --config")
-    context = click.get_current_context()
-    typed = (
-        each.get_parameter_source("url") is ParameterSource.COMMANDLINE for each in (context, context.parent or context)
-    )
-    if path is not None and any(typed):
-        raise click.UsageError("give only one of --admin, to search a cluster, and --config, to search its archive")
-    patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]  # the binlog lacks that setting
+    choosing = {"--config": config is not None, "--from-archive": from_archive, "--archive": archive is not None}
+    option = next((name for name, is_given in choosing.items() if is_given), None)
+    if option:
+        _check_archive_option(option)
+    patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]  # binlogs lack lower_case_table_names
     since, end = (None if at is None else round(at * _SECOND) for at in parse_range(when, until))
     with needs_node_extra():
-        from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
-        from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Match
-        from kingbus_node.jobs.recovery.search.search import Search
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.recovery.search.job import SearchRequest, search_binlogs
+        from kingbus_node.jobs.recovery.search.model import Criteria
         from kingbus_node.jobs.recovery.search.spool import Spool
     criteria = Criteria(patterns, frozenset(map(ChangeKind, kinds or ChangeKind)), since, end, min_rows)
-    matches = gaps = 0
-    undoable = ""
-    with _binlogs(client, path, archive) as binlogs, closing(Spool()) if rows else nullcontext() as spool:
-        searching = Search(criteria, spool)
-        with closing((JsonPrinter if form == "json" else TablePrinter)(sys.stdout, spool)) as printer:
-            for found in searching.run(binlogs.read(since)):
-                if isinstance(found, Match):
-                    printer.print(found)
-                    matches += 1
-                    undoable = found.name if all(change.rows for change in found.changes) else undoable
-                elif isinstance(found, Gap):
-                    _tell(f"Gap: {found.reason}")
-                    gaps += 1
-                else:
-                    _tell(f"Note: {found.text}")
+    try:
+        with (
+            running_job(client=client, config=config, archive=archive) as context,
+            interruptible(),
+            closing(Spool()) if rows else nullcontext() as spool,
+        ):
+            request = SearchRequest(criteria, bool(option), spool)
+            result = search_binlogs(context, request)
+            matches, gaps, undoable = _print_found(request, result, form)
+    except click.ClickException as error:
+        if isinstance(error.__cause__, BrokenPipeError):
+            raise error.__cause__ from None  # click ends quietly
+        raise
     if spool is not None and spool.has_guessed_padding:
         _tell(
             "Note: the binlog does not tell BINARY, UUID and INET columns from CHAR, so trailing zero bytes were "
             "restored only in values that do not look like text. With binlog_row_metadata = MINIMAL, it tells."
         )
-    for line in _summary(searching, criteria, matches, oldest=binlogs.starts_at_oldest, archived=path is not None):
+    for line in _summary(request, result, matches, option):
         _tell(line)
-    if undoable and form == "table" and path is None:
+    if undoable and form == "table" and not option:
         _tell(f"To take a transaction back: kingbus binlogs undo {undoable if matches == 1 else 'GTID'}")
     if any("%" in table for table in tables) and not matches:
         _tell("In --table, % is an ordinary character. The wildcard is *.")
@@ -121,31 +115,39 @@ def search(
         raise click.ClickException("the list may be incomplete, because part of the range could not be searched")
 
 
-@contextmanager
-def _binlogs(client: AdminClient, path: Path | None, name: str | None) -> Iterator[ClusterBinlogs | ArchivedBinlogs]:
-    """Yield the binlogs to search, and turn the errors of reading them into messages."""
-    errors: tuple[type[Exception], ...] = (OSError,)
-    try:
-        if path is None:
-            from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
-
-            yield ClusterBinlogs(client)
-            return
-        with needs_node_extra():
-            from kingbus_node.archive.select_archive import open_archive
-            from kingbus_node.config.loader import ConfigError, load_archive_config
-            from kingbus_node.jobs.recovery.search.archive import ArchivedBinlogs
-            from kingbus_node.store.errors import StoreError
-        errors = (ConfigError, StoreError, OSError)
-        yield ArchivedBinlogs(open_archive(load_archive_config(path).archive, name))
-    except BrokenPipeError:
-        raise  # click ends quietly
-    except errors as error:
-        raise click.ClickException(str(error)) from error
+def _check_archive_option(option: str) -> None:
+    """Raise UsageError if the `option` that chooses the archive lacks its settings, or comes with --admin."""
+    if option != "--config" and not default_directory().is_dir():
+        raise click.UsageError(f"{option} requires --config. Or run `. cluster/env`")
+    context = click.get_current_context()
+    sources = (each.get_parameter_source("url") for each in (context, context.parent or context))
+    if ParameterSource.COMMANDLINE in sources:
+        raise click.UsageError(f"give only one of --admin, to search a cluster, and {option}, to search its archive")
 
 
-def _summary(searched: Search, criteria: Criteria, matches: int, *, oldest: bool, archived: bool) -> Iterator[str]:
+def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, str]:
+    """Return the numbers of matches and of gaps, and the last transaction that an undo could take back, if any."""
+    from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
+    from kingbus_node.jobs.recovery.search.model import Gap, Match
+
+    matches, gaps, undoable = 0, 0, ""
+    with closing((JsonPrinter if form == "json" else TablePrinter)(sys.stdout, request.spool)) as printer:
+        for found in result.found:
+            if isinstance(found, Match):
+                printer.print(found)
+                matches += 1
+                undoable = found.name if all(change.rows for change in found.changes) else undoable
+            elif isinstance(found, Gap):
+                _tell(f"Gap: {found.reason}")
+                gaps += 1
+            else:
+                _tell(f"Note: {found.text}")
+    return matches, gaps, undoable
+
+
+def _summary(request: SearchRequest, result: SearchResult, matches: int, option: str | None) -> Iterator[str]:
     """Yield what was found and what was read, and where the binlogs do not cover the range."""
+    searched, criteria, archived = result.search, request.criteria, request.from_archive
     place = "the archive" if archived else "the cluster"
     if searched.first is None or searched.last is None:
         yield f"No transaction matches: {place} has none{'' if criteria.since is None else ' from that time on'}."
@@ -153,11 +155,11 @@ def _summary(searched: Search, criteria: Criteria, matches: int, *, oldest: bool
         first, last = utc(searched.first / _SECOND), utc(searched.last / _SECOND)
         found = {0: "No transaction matches", 1: "1 transaction matches"}.get(matches, f"{matches} transactions match")
         yield f"{found}, in {size(searched.scanned)} of binlogs from {first} to {last}."
-        if oldest and criteria.since is not None and criteria.since < searched.first:
+        if result.binlogs.starts_at_oldest and criteria.since is not None and criteria.since < searched.first:
             hint = "" if archived else " If it has an archive, --config also searches files that were purged."
             yield f"The range starts before the oldest binlog: {place} has no transaction before {first}.{hint}"
     if archived and (criteria.until is None or (searched.last or 0) < criteria.until):
-        yield "Later commits may not be archived yet. Without --config, the search reads them from the cluster."
+        yield f"Later commits may not be archived yet. Without {option}, the search reads them from the cluster."
     if not matches and ChangeKind.DELETE in criteria.kinds and ChangeKind.DDL not in criteria.kinds:
         yield "For TRUNCATE and DROP, add --type ddl."
 

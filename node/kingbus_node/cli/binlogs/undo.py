@@ -1,9 +1,12 @@
-"""``kingbus binlogs undo``: its options. `undo_run` does the work."""
+"""``kingbus binlogs undo``: takes transactions back on the source."""
 
 from __future__ import annotations
 
+import shlex
+import time
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -12,9 +15,16 @@ from kingbus_node.binlog.table_names import TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import ServerAddress, defaults_file_option
-from kingbus_node.cli.output import Format, output_option
+from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.cli.table_option import table_option
 from kingbus_node.util.addresses import Address
+
+if TYPE_CHECKING:
+    from kingbus_node.jobs.recovery.undo.run import UndoResult
+
+_EXIT_REFUSED: Final = 3
+_EXIT_CONFLICTS: Final = 4
+_CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 
 
 @click.command()
@@ -68,7 +78,71 @@ def undo(
         raise click.UsageError("--dry-run prints SQL, so it takes no --output")
     patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]
     with needs_node_extra():
-        from kingbus_node.cli.binlogs import undo_run
-        from kingbus_node.jobs.recovery.undo.run import UndoOptions
-    options = UndoOptions(patterns, save_dir, batch_rows, skip_conflicts, accept_cascades)
-    undo_run.run(client, transactions, options, source, defaults_file, form, dry_run=dry_run, yes=yes)
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
+        from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest
+    request = UndoRequest(transactions, source, patterns, save_dir, batch_rows, skip_conflicts, accept_cascades)
+    started = time.monotonic()
+    with running_job(
+        source or "the source", client=client, defaults_file=defaults_file, dry_run=dry_run, yes=yes
+    ) as context:
+        try:
+            result = undo_transactions(context, request)
+        except TransactionNameError as error:
+            raise click.BadParameter(printable(str(error)), param_hint="GTID") from error
+        if dry_run and result.failure is None and result.is_finished:
+            context.observer.note(_summary(result))
+    if form != "table":
+        print_result(_fields(result) | {"seconds": round(time.monotonic() - started, 3)}, form, "")
+    if result.failure is not None:
+        has_conflicts = isinstance(result.failure, ConflictsError)
+        done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""
+        click.ClickException(printable(f"{result.failure}{done}")).show()
+        raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
+    if form == "table" and not dry_run:
+        click.echo(printable(_summary(result)))
+
+
+def _fields(result: UndoResult) -> dict[str, object]:
+    from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
+
+    failure = result.failure
+    if failure is None:
+        action = "undone" if result.rows else "unchanged"
+    else:
+        action = "refused" if isinstance(failure, CannotUndoError) else "conflicts"
+    return {
+        "source": str(result.source),
+        "action": action,
+        "transactions": result.transactions,
+        "rows": result.rows,
+        "rows_undone_before": result.rows_undone_before,
+        "taken_back_by": result.taken_back_by,
+        "batches": result.batches,
+        "conflicts": result.conflicts,
+        "conflict_rows": [
+            {name: getattr(row, name) for name in _CONFLICT_FIELDS} | {"kind": row.kind.value}
+            for row in result.conflict_rows
+        ],
+        "saved_to": result.saved_to and str(result.saved_to),
+        "reason": failure.obstacle.value if isinstance(failure, CannotUndoError) else None,
+    }
+
+
+def _summary(result: UndoResult) -> str:
+    saved = f" The rows that were skipped are in {result.saved_to}." if result.saved_to else ""
+    if not result.taken_back_by:
+        return f"{_outcome(result)}{saved}"
+    again = shlex.join(["kingbus", "binlogs", "undo", *result.taken_back_by])
+    return f"{_outcome(result)}{saved} But an earlier undo was itself undone since. To repeat it: {again}"
+
+
+def _outcome(result: UndoResult) -> str:
+    if result.rows:
+        batches = f", in {result.batches:,} transactions" if result.batches > 1 else ""
+        return f"Undid {result.rows:,} row {'change' if result.rows == 1 else 'changes'} on {result.source}{batches}."
+    if result.conflicts:
+        return "Nothing was changed: all rows conflict with later work."
+    if result.undone_by:
+        return f"Nothing was changed: {result.undone_by} has undone that already."
+    return "Nothing was changed: there are no row changes to undo."

@@ -1,1 +1,1 @@
-"""Taking and deleting backups. `archive.backups` stores them, and `provision.dump` takes the dump."""
+"""Taking, fetching and deleting backups. `archive.backups` stores them, and `copies.dump` takes the dump."""

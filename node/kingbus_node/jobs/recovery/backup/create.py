@@ -6,7 +6,9 @@ import contextlib
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupStore, new_backup_id
@@ -19,6 +21,7 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.access import AccessMode, read_access
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
@@ -27,12 +30,14 @@ from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.history import History, check_archive_history, describe_unproven
 from kingbus_node.jobs.copies.loading.outline import DumpOutline
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.jobs.copies.tool_output import ToolOutput
+from kingbus_node.jobs.recovery.backup.choose_server import choose_server
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
@@ -56,53 +61,50 @@ class _Running(NamedTuple):
     dump: Dump | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class BackupRequest:
+    server: Address | None = None  # None for a replica that fits, or else the source
+    command: str | None = None  # for bash, whose output is stored instead of a dump. It needs a `server`
+
+
+@dataclass(frozen=True, slots=True)
+class BackupResult:
+    backup: Backup
+    warnings: Sequence[str]
+
+
+class _Checked(NamedTuple):
+    """A server that can be backed up."""
+
+    end: LogState  # of the archive
+    dialect: Dialect
+    identity: ServerIdentity
+    filters: str  # see `_binlog_filters`
+    warnings: list[str]
+
+
 def create_backup(
-    catalog: ArchiveCatalog,
-    login: Login,
-    address: Address,
-    command: str | None,
-    progress: Callable[[int], None],
-    warn: Callable[[str], None],
-) -> Backup:
-    """Store a dump of a server, or else the output of the shell command `command`. `progress` gets the bytes read so
-    far. Raises OperationError, ServerError, StoreError or OSError, and then leaves no backup.
+    context: JobContext, request: BackupRequest, progress: Callable[[Address, int], None]
+) -> BackupResult:
+    """Store a backup. `progress` gets the server, and the bytes read so far. Raises OperationError, ConfigError,
+    ServerError, StoreError or OSError, and then leaves no backup.
     """
-    end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
-    by_position = end.metadata.by_position
-    if by_position and command is not None:
-        raise OperationError(
-            "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs. Leave "
-            "out --command, to take a dump"
-        )
-    with contextlib.closing(login.connect(address)) as connection:
-        dialect = connection.dialect
-        if command is None:  # first, so that one refusal names all that is missing
-            check_privileges(
-                read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
-            )
-        check_copyable(connection, address, by_position=by_position)
-        identity = read_identity(connection)
-        gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
-        is_writable = read_access(connection).mode is AccessMode.READ_WRITE
-        filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
-    if by_position:
-        refuse_unless_source(address, identity, end)
-    else:
-        check_gtids(address, identity, gtids, end, is_replica=is_replica, is_writable=is_writable)
-    if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
-        warn(describe_unproven(address))
-    if filters:
-        warn(
-            f"{address} has the binlog filter {filters}. A restore leaves what that keeps out of the binlog as it is "
-            "in the backup. Remove the filter, and take a new backup."
-        )
+    login, catalog, command = context.login, context.open_archive(), request.command
+
+    def check_dump(server: Address) -> None:
+        _check_server(catalog, login, server, None)
+        Dump(login, server)  # checks the account
+
+    assert request.server is not None or command is None
+    address = request.server or choose_server(context, check_dump)
+    end, dialect, identity, filters, warnings = _check_server(catalog, login, address, command)
     running = _dump(catalog, end, login, address) if command is None else _command(command, login, address)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
     try:
         with running as output:
             started, outline = time.time(), DumpOutline()
             chunks = output.chunks if output.dump is None else outline.collect(output.chunks)
-            parts = store.write_parts(backup_id, _counted(chunks, progress))
+            parts = store.write_parts(backup_id, _counted(chunks, partial(progress, address)))
             after = output.after()
         if not parts.bytes:
             raise OperationError("the command wrote nothing: it must write the backup to its standard output")
@@ -112,9 +114,8 @@ def create_backup(
             fingerprint_parts = store.write_fingerprints(backup_id, output.dump.fingerprints).parts
             if parts.parts > 1 and outline.unread_at is None:  # a single part is read as quickly
                 outline_parts = store.write_outline(backup_id, outline.encode()).parts
-            for warning in (*output.dump.warnings, *output.dump.omissions):
-                warn(warning)
-        is_ahead = not by_position and bool(compare(after.gtids, end).errant())
+            warnings += [*output.dump.warnings, *output.dump.omissions]
+        is_ahead = not end.metadata.by_position and bool(compare(after.gtids, end).errant())
         backup = Backup(
             id=backup_id,
             kind=BackupKind.DUMP if command is None else BackupKind.COMMAND,
@@ -142,7 +143,42 @@ def create_backup(
         with contextlib.suppress(StoreError, OSError):  # the account may not be allowed to; `prune` then does it
             store.delete(backup_id)
         raise
-    return backup
+    return BackupResult(backup, warnings)
+
+
+def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, command: str | None) -> _Checked:
+    """Raise OperationError unless the archive's binlogs can roll a backup of the server forward."""
+    end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
+    by_position = end.metadata.by_position
+    if by_position and command is not None:
+        raise OperationError(
+            "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs. Leave "
+            "out --command, to take a dump"
+        )
+    with contextlib.closing(login.connect(address)) as connection:
+        dialect = connection.dialect
+        if command is None:  # first, so that one refusal names all that is missing
+            check_privileges(
+                read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
+            )
+        check_copyable(connection, address, by_position=by_position)
+        identity = read_identity(connection)
+        gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
+        is_writable = read_access(connection).mode is AccessMode.READ_WRITE
+        filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
+    if by_position:
+        refuse_unless_source(address, identity, end)
+    else:
+        check_gtids(address, identity, gtids, end, is_replica=is_replica, is_writable=is_writable)
+    warnings = []
+    if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
+        warnings.append(describe_unproven(address))
+    if filters:
+        warnings.append(
+            f"{address} has the binlog filter {filters}. A restore leaves what that keeps out of the binlog as it is "
+            "in the backup. Remove the filter, and take a new backup."
+        )
+    return _Checked(end, dialect, identity, filters, warnings)
 
 
 def check_gtids(

@@ -1,17 +1,51 @@
-"""Chooses the backups to delete."""
+"""The job of ``kingbus backup prune``."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.archive.backups import BackupKind, StoredParts
-from kingbus_node.archive.usable_backups import BackupState, ListedBackup
+from kingbus_node.archive.backups import BackupKind, BackupStore, StoredParts
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
+from kingbus_node.archive.verification_records import outdated_records
+from kingbus_node.jobs.context import JobContext
 
 ABANDONED_AFTER: Final = 86_400.0
 """Seconds without a new part, after which a backup without a manifest counts as killed. A run that was only slow
 notices the loss before it writes its manifest.
 """
+
+
+@dataclass(frozen=True, slots=True)
+class PruneResult:
+    """The ids that were deleted, or in a dry run would be, and the numbers of backups that stay."""
+
+    deleted: Sequence[str]
+    deleted_unfinished: Sequence[str]
+    kept: int
+    usable: int
+
+
+def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None]) -> PruneResult:
+    """Delete all but `keep` backups, and what killed runs have left. `deleted` gets a phrase for each as it goes.
+    Raises OperationError, ConfigError, StoreError and OSError.
+    """
+    catalog = context.open_archive()
+    store, listed = BackupStore(catalog.bucket, catalog.keys), list_backups(catalog)
+    surplus = [item.id for item in surplus_backups(listed, keep)]
+    abandoned = abandoned_backups(store.stored_parts(), store.ids(), time.time())
+    for what, ids in (("backup", surplus), ("the unfinished backup", abandoned)):
+        for backup_id in ids:
+            if not context.dry_run:
+                store.delete(backup_id)
+            deleted(f"{what} {backup_id}")
+    if not context.dry_run:
+        for record in outdated_records(store.verifications(), store.ids()):
+            store.delete_verification(record.id)
+    usable = sum(item.state is BackupState.USABLE and item.id not in surplus for item in listed)
+    return PruneResult(surplus, abandoned, len(listed) - len(surplus), usable)
 
 
 def surplus_backups(listed: Sequence[ListedBackup], keep: int) -> list[ListedBackup]:

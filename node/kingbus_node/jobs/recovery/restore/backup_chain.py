@@ -15,6 +15,7 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.source.abandoned import with_abandoned
+from kingbus_node.util.waiting import polling
 
 _TO_TRY: Final = (BackupState.USABLE, BackupState.UNLOADABLE)  # only another verification clears the second
 _POLL_INTERVAL: Final = 1.0
@@ -42,14 +43,18 @@ def await_backups(catalog: ArchiveCatalog, patience: float, wait: Callable[[floa
     """List the backups, once the archive has reached the newest, or that is `patience` seconds old. `wait` takes
     seconds. Raises StoreError.
     """
-    deadline = time.monotonic() + patience
-    while True:
+
+    def pause(seconds: float) -> None:
+        wait(seconds)
+        catalog.clear_cache()
+
+    listed: list[ListedBackup] = []
+    for _ in polling(patience, _POLL_INTERVAL, pause):
         listed = list_backups(catalog)
         newest = listed[-1].backup if listed and listed[-1].state is BackupState.AHEAD else None
-        if newest is None or time.time() > newest.finished + patience or time.monotonic() > deadline:
-            return listed
-        wait(_POLL_INTERVAL)
-        catalog.clear_cache()
+        if newest is None or time.time() > newest.finished + patience:
+            break
+    return listed
 
 
 def choose_chain(

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -15,23 +16,38 @@ from kingbus_node.archive.verification_records import VerificationOutcome, Verif
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.grant_tables import activate_accounts
+from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.fingerprints import Kind, ObjectName
 from kingbus_node.dbserver.provider_objects import is_provider_account
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.journal import Command
+from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS, put_back_accounts
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.proof import compare_load
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof
-from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain
+from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain, await_backups, choose_chain
 from kingbus_node.jobs.recovery.restore.into import RestoreInto
-from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
+from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestoreRequest
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.workspace import upload_wait, workspace
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.allocator import free_large_buffers
 
 _UNLOADABLE: Final = (Reason.LOAD, Reason.BACKUP, Reason.DIFFERS)
 _SHOWN: Final = 3  # differences in a record, which status shows
+
+
+@dataclass(frozen=True, slots=True)
+class VerifyRequest:
+    server: Address
+    backup: str | None = None  # to load; None for the one before the newest
+    connections: int = 0
+    listen: Address | None = None
+    cache_dir: Path | None = None
 
 
 @dataclass(slots=True)
@@ -42,7 +58,32 @@ class VerificationResult:
     not_recorded: str = ""  # why the archive does not have the `record`
 
 
-class BackupVerifier:
+def verify_backup(
+    context: JobContext, request: VerifyRequest, show_plan: Callable[[BackupChain, RestorePlan], None]
+) -> VerificationResult | None:
+    """Verify a backup on a spare server. Nothing changes before `show_plan`, and a dry run then returns None. Raises
+    OperationError, ConfigError, StoreError and OSError.
+    """
+    free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
+    config, login, observer = context.archive_config, context.login, context.observer
+    with workspace("verify", request.cache_dir, request.server, request.listen) as directory:
+        catalog = context.open_archive()
+        listed = await_backups(catalog, upload_wait(config.archive), observer.check_interrupt)
+        open_restore = partial(Restore, catalog, directory / "binlogs", config.archive.cache)
+        chain = choose_chain(catalog, listed, request.backup, open_restore)
+        with (
+            contextlib.closing(chain.restore),
+            contextlib.closing(log_in([login], request.server, observer, "--defaults-file", Job.FILL)) as session,
+        ):
+            for item in listed:
+                if request.backup is None and item.id > chain.last.id and item.problem:
+                    observer.note(f"Warning: the newer backup {item.id} is left out: {item.problem}.")
+            verifier = _Verifier(chain, session, context.cluster.managed_servers(), request.connections)
+            show_plan(chain, verifier.plan)
+            return None if context.dry_run else verifier.run(config.serve, request.listen, directory)
+
+
+class _Verifier:
     """The verification of one chain on one server. Methods raise OperationError, ServerError, StoreError, OSError."""
 
     def __init__(

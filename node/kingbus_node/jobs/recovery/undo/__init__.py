@@ -1,6 +1,6 @@
 """``kingbus binlogs undo``: take transactions back on the live source, and keep the work that has followed them.
 
-`run`         the command's steps
+`job`         reads the cluster and logs in; `run` has the steps
 `source`      checks that a server is the cluster's writable source
 `mistake`     reads the transactions from the cluster into a file, and cuts them into batches
 `since`       reads the log after them, for earlier undos, XA outcomes and, with `alterations`, DDL

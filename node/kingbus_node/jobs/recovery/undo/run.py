@@ -34,6 +34,7 @@ from kingbus_node.jobs.recovery.undo.since import LogSince, ReadBinlogs
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.jobs.recovery.undo.writer import Writer, prepare_session
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
 
 _LOCK: Final = "kingbus_undo"
@@ -43,7 +44,9 @@ _NAMED_TABLES: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
-class UndoOptions:
+class UndoRequest:
+    transactions: Sequence[str]  # GTIDs, sets of them, and FILE:POSITION
+    source: Address | None  # where this machine reaches the source, if not at the nodes' address for it
     tables: Sequence[TablePattern]
     save_dir: Path
     batch_rows: int
@@ -55,6 +58,7 @@ class UndoOptions:
 class UndoResult:
     """The outcome so far. Rows are counted once for each of their changes, but `conflicts` counts each row once."""
 
+    source: Address
     transactions: int = 0
     rows: int = 0
     rows_undone_before: int = 0
@@ -65,6 +69,7 @@ class UndoResult:
     conflict_rows: list[SkippedChange] = field(default_factory=list)  # the first ones
     saved_to: Path | None = None
     is_finished: bool = True  # nothing was left to undo
+    failure: CannotUndoError | ConflictsError | None = None
 
 
 class ConflictsError(OperationError):
@@ -72,19 +77,19 @@ class ConflictsError(OperationError):
 
 
 class UndoRun:
-    """One run of the command. `confirm` raises OperationError unless the user agrees to what was shown."""
+    """One run of the command. `confirm` is `JobContext.confirm`."""
 
     def __init__(
         self,
         session: DbaSession,
         cluster: ClusterView,
         read_binlogs: ReadBinlogs,
-        options: UndoOptions,
-        confirm: Callable[[], None],
+        request: UndoRequest,
+        confirm: Callable[[str], bool],
     ) -> None:
-        self.result = UndoResult()
+        self.result = UndoResult(session.address)
         self._session, self._cluster, self._read_binlogs = session, cluster, read_binlogs
-        self._options, self._confirm = options, confirm
+        self._request, self._confirm = request, confirm
         self._ignores_case = read_variable(session, "lower_case_table_names") != "0"
 
     def run(self, gtids: WantedGtids, places: Sequence[FilePosition]) -> None:
@@ -93,7 +98,7 @@ class UndoRun:
         check_source(session, self._cluster)
         session.perform(lambda: session.lock(_LOCK_WAIT, _LOCK), lambda: None)
         wait_for_log(session, self._cluster)
-        with closing(Mistake(self._options.tables)) as mistake:
+        with closing(Mistake(self._request.tables)) as mistake:
             try:
                 mistake.read(self._cluster, gtids, places, session.tick)
                 self._undo(mistake)
@@ -109,7 +114,7 @@ class UndoRun:
         result.transactions = len(mistake.origins)
         _check_events(mistake.origins)
         if not mistake.parts:
-            if self._options.tables:
+            if self._request.tables:
                 others = list_some(sorted(map(str, mistake.other_tables)))
                 only = f", only {others}" if others else ""
                 raise OperationError(f"the transactions changed no table that --table names{only}. Check the pattern")
@@ -119,7 +124,7 @@ class UndoRun:
         since.catch_up(session)
         result.rows_undone_before = sum(part.rows - part.left for part in mistake.parts)
         result.undone_by, result.taken_back_by = since.undone_by, since.taken_back_by
-        file = ConflictFile(self._options.save_dir, mistake)
+        file = ConflictFile(self._request.save_dir, mistake)
         if result.rows_undone_before and file.path.exists():
             result.saved_to = file.path
         if not any(part.left for part in mistake.parts):
@@ -157,20 +162,20 @@ class UndoRun:
             )
             constraints.add_foreign_key(key, parent, child)
         writer = Writer(session, inverter, tables, mistake.largest_row)
-        return UndoPlan(session, mistake, tables, constraints, writer, self._options.batch_rows)
+        return UndoPlan(session, mistake, tables, constraints, writer, self._request.batch_rows)
 
     def _check_unlogged_changes(
         self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
     ) -> None:
         """Refuse changes of which the binlog has only a part."""
-        acting = [] if self._options.accept_cascades else [key for key in keys if key.on_delete or key.on_update]
+        acting = [] if self._request.accept_cascades else [key for key in keys if key.on_delete or key.on_update]
         cascades = {
             name: cascades_of([key for key in acting if self._is_same(key.parent, name)], table.matched)
             for name, table in tables.items()
         }
         if not any(cascades.values()) and not any(table.matched.depends_on_time_zone for table in tables.values()):
             return
-        for batch in mistake.batches(self._options.batch_rows):
+        for batch in mistake.batches(self._request.batch_rows):
             self._session.tick()
             for part, _, _, run in batch.pieces:
                 refuse, name = part.origin.transaction.cannot_undo, part.table
@@ -202,7 +207,7 @@ class UndoRun:
 
     def _list_conflicts(self, plan: UndoPlan, file: ConflictFile) -> None:
         """Show and save the conflicts, if there are any. Raises ConflictsError unless they are to be skipped."""
-        session, result, skips = self._session, self.result, self._options.skip_conflicts
+        session, result, skips = self._session, self.result, self._request.skip_conflicts
         result.conflicts = plan.ledger.count()
         if not result.conflicts:
             return
@@ -234,7 +239,8 @@ class UndoRun:
     def _carry_out(self, plan: UndoPlan, since: LogSince, file: ConflictFile) -> None:
         if plan.ledger.count_skipped(range(plan.steps)) == plan.steps:
             return
-        self._confirm()
+        if not self._confirm("Undo these changes?"):
+            raise OperationError("nothing was changed. To undo without a question, add --yes")
         wait_for_log(self._session, self._cluster)  # the check and the question may have taken long
         since.catch_up(self._session)
         if since.undone_by != self.result.undone_by:

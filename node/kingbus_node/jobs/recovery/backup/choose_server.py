@@ -1,0 +1,66 @@
+"""Chooses the server to back up, if the user names none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import closing
+from typing import Final
+
+from kingbus_node.api.connection import AdminError
+from kingbus_node.dbserver.comparison.compare import has_reached
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.attach import replicates_from
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
+from kingbus_node.jobs.copies.dump_source import read_data_position
+from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+
+_CATCH_UP_WAIT: Final = 5.0  # seconds
+
+
+def choose_server(context: JobContext, check: Callable[[Address], object]) -> Address:
+    """Return a replica that has caught up and passes `check`, or else the source, and say which. `check` raises
+    OperationError or ServerError. Raises OperationError.
+    """
+    note, login = context.observer.note, context.login
+    try:
+        cluster, status = read_cluster(context.client), context.client.status()
+    except (AdminError, OperationError) as error:
+        raise OperationError(f"cannot choose a server: {str(error).rstrip('.')}. Or name one with --from") from error
+    if cluster.by_position:
+        note(f"Backing up the source {cluster.source}, because it has no GTIDs.")
+        return cluster.source
+    replicas = [replica for replica in status.replicas if replica.connected and replica.tables is None]
+    reported = {Address(Address.parse(one.host).host, one.report_port) for one in replicas if one.report_port}
+    # A candidate's configured address may work where the one that the nodes see does not, as behind NAT or with TLS.
+    candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role == "candidate"]
+    for address in dict.fromkeys([*sorted(reported.difference(candidates), key=str), *candidates]):
+        try:
+            with closing(DbaSession(login, address, context.observer, job=Job.dumping(by_position=False))) as session:
+                _check_replica(session, cluster, {replica.server_id for replica in replicas})
+            check(address)
+        except (OperationError, ServerError) as error:
+            context.observer.check_interrupt()
+            note(f"Skipping {address}: {str(error).rstrip('.')}.")
+        else:
+            note(f"Backing up the replica {address}.")
+            return address
+    note(f"Backing up the source {cluster.source}, because no replica fits.")
+    return cluster.source
+
+
+def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collection[int]) -> None:
+    if read_identity(session).server_id not in server_ids or not replicates_from(session, cluster):
+        raise OperationError("it is not replicating from the cluster", Reason.REPLICATION)
+    if command := unfinished_command(session):
+        raise OperationError(f"`kingbus {command}` has not finished on it", Reason.UNFINISHED)
+    if filtered := cluster.find_filtered(session):
+        raise OperationError(f"it {filtered.describe('Use another server')}", Reason.FILTERED)
+    goal = cluster.goal(read_data_position(session))  # fixed, so that a busy replica can reach it
+    if not session.wait_until(lambda: has_reached(read_data_position(session), goal), _CATCH_UP_WAIT):
+        raise OperationError(f"it has not caught up within {_CATCH_UP_WAIT:g} s", Reason.POSITION)

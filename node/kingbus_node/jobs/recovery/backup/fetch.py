@@ -1,0 +1,20 @@
+"""The job of ``kingbus backup fetch``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from kingbus_node.archive.backups import BackupStore
+from kingbus_node.archive.format import Keys
+from kingbus_node.archive.patient_bucket import PatientBucket
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.jobs.context import JobContext
+
+
+def fetch_backup(context: JobContext, backup_id: str) -> Iterator[bytes]:
+    """Return a backup's bytes. This and the reading raise OperationError, ConfigError, StoreError and OSError."""
+    settings = context.archive_config.archive  # no catalog: a backup is of use even if the binlogs are unreadable
+    if settings.url is None:
+        raise OperationError("archive.url is not set in this configuration", Reason.BACKUP)
+    store = BackupStore(PatientBucket(settings), Keys.read(settings.encryption.key_file))
+    return store.read(store.get(backup_id))

@@ -1,0 +1,132 @@
+"""The jobs of ``kingbus restore``. Both raise OperationError, ConfigError, StoreError and OSError."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.logins import log_in
+from kingbus_node.jobs.recovery.restore.into import RestoreInto
+from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes
+from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestoreRequest
+from kingbus_node.jobs.recovery.restore.script import start_serving
+from kingbus_node.jobs.recovery.restore.served_log import NotArchivedError, Restore
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.restore.workspace import upload_wait, workspace
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.allocator import free_large_buffers
+from kingbus_node.util.waiting import polling
+
+_POLL_INTERVAL: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreServerRequest:
+    server: Address
+    target: RestoreTarget
+    choices: RestoreRequest
+    listen: Address | None = None  # None for a free port that the server can reach
+    cache_dir: Path | None = None
+
+    @property
+    def how_to_continue(self) -> str:
+        again = "Run the same command again to continue"
+        return again if self.choices.tables else f"{again}; once a backup is loaded, it needs the source's login"
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreResult:
+    plan: RestorePlan
+    notes: Sequence[str]
+    kept: KeptMistakes | None = None  # None after a dry run
+
+
+@dataclass(frozen=True, slots=True)
+class ServeRequest:
+    target: RestoreTarget
+    listen: Address
+    cache_dir: Path | None = None
+    one_time_user: bool = False  # instead of one of the node's users
+
+
+def restore_server(
+    context: JobContext, request: RestoreServerRequest, show_plan: Callable[[RestorePlan, Restore], None]
+) -> RestoreResult:
+    """Load a backup into a server, and replay the binlogs up to the target. Nothing changes before `show_plan`."""
+    config, login = context.archive_config, context.login
+    choices = replace(request.choices, managed=context.cluster.managed_servers())
+    with (
+        workspace("restore", request.cache_dir, request.server, request.listen) as directory,
+        closing(_await_target(context, request.target, directory)) as restore,
+        closing(log_in([login], request.server, context.observer, "--defaults-file", Job.FILL)) as session,
+    ):
+        free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
+        into = RestoreInto(restore, session)
+        plan = into.plan(choices)
+        show_plan(plan, restore)
+        if context.dry_run:
+            return RestoreResult(plan, [] if plan.tables is None else [*plan.tables.notes()])
+        try:
+            return RestoreResult(
+                plan, into.run(plan, config.serve, request.listen, directory), into.kept_mistakes(plan)
+            )
+        except Disconnected as error:
+            raise OperationError(
+                f"lost the connection to {request.server}: {error}. {request.how_to_continue}"
+            ) from error
+
+
+@contextmanager
+def serve_restore(context: JobContext, request: ServeRequest) -> Iterator[tuple[Restore, str]]:
+    """Serve the binlogs up to the target while the block runs. Yield them, and the SQL that replays them."""
+    serve = context.archive_config.serve
+    with (
+        workspace("restore", request.cache_dir, None, request.listen) as directory,
+        closing(_find_target(context, request.target, directory)) as restore,
+    ):
+        yield restore, start_serving(restore, serve, request.listen, directory, one_time_user=request.one_time_user)
+
+
+def _find_target(context: JobContext, target: RestoreTarget, directory: Path) -> Restore:
+    settings = context.archive_config.archive
+    if settings.url is not None:  # otherwise the next line says what is missing
+        context.observer.note_once(f"Searching for the stop position in {settings.url} …")
+    return Restore(context.open_archive(), directory / "binlogs", settings.cache, target)
+
+
+def _await_target(context: JobContext, target: RestoreTarget, directory: Path) -> Restore:
+    """Return the restore, after waiting for the cluster's next uploads if the target is not archived yet."""
+
+    def pause(seconds: float) -> None:
+        context.observer.note_once("The target is not archived yet. Waiting for the next upload …")
+        context.observer.check_interrupt(seconds)
+
+    patience = upload_wait(context.archive_config.archive)
+    if target.timestamp is not None:  # what was committed by then is archived by now, if it ever will be
+        patience += min(0.0, target.timestamp / 1e6 - time.time())
+    missing = NotArchivedError("the target is not archived yet")
+    for _ in polling(patience, _POLL_INTERVAL, pause):
+        try:
+            return _if_complete(_find_target(context, target, directory), target)
+        except NotArchivedError as error:
+            missing = error
+    raise missing
+
+
+def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
+    """Return the restore, unless commits before its target time may be missing from the archive."""
+    if target.timestamp is None or restore.end is not None or restore.state.timestamp * 1_000_000 > target.timestamp:
+        return restore
+    with closing(restore):
+        raise NotArchivedError(
+            f"the archive ends at {restore.describe_end()}, before the target, and the source may have committed more. "
+            "See `kingbus archive status`, or to restore all that is archived, leave out --until"
+        )

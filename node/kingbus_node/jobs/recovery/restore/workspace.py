@@ -1,0 +1,40 @@
+"""What a restore and the verification of a backup share: their directory, their errors, and their patience."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.serve.tls import TlsError
+from kingbus_node.serve.users import UsersError
+from kingbus_node.util.addresses import Address
+
+_MAX_ARCHIVE_WAIT: Final = 120.0
+
+
+@contextlib.contextmanager
+def workspace(name: str, parent: Path | None, server: Address | None, listen: Address | None) -> Iterator[Path]:
+    """Yield a temporary directory, and raise OperationError for a failure of the `server` or of the listener."""
+    try:
+        with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-", dir=parent) as directory:
+            yield Path(directory)
+    except ServerError as error:
+        raise OperationError(f"{server}: {error}") from error
+    except (TlsError, UsersError, ValueError) as error:
+        raise OperationError(str(error)) from error
+    except OSError as error:
+        if listen is None or error.errno not in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
+            raise
+        raise OperationError(f"cannot listen on {listen}: {error.strerror}. Change --listen") from error
+
+
+def upload_wait(settings: ArchiveSettings) -> float:
+    """Return the seconds in which a running cluster should have archived a commit."""
+    return min(2 * settings.interval + 3, _MAX_ARCHIVE_WAIT)

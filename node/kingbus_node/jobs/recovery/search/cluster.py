@@ -1,0 +1,92 @@
+"""Reads a cluster's binlogs for a search or an undo. The node only sends files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import dropwhile
+from typing import Final
+
+from kingbus_node.api.binlogs import Binlog, BinlogPosition
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError, NoResponseError
+from kingbus_node.binlog.commit_time import SECOND
+from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.stream import CHUNK
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.recovery.search.model import Gap, IncompleteError, Run
+
+_MAX_FAILURES: Final = 3  # of consecutive files; more suggest that the node or its object store is down
+
+
+class ServedBinlogs:
+    """The binlogs that a node serves, also those that have left its disk. Raises AdminError and OperationError."""
+
+    def __init__(self, client: AdminClient) -> None:
+        self._client = client
+        self.starts_at_oldest = False
+        self._error = ""
+
+    def read(self, since: int | None) -> Iterator[Run | Gap]:
+        """Yield the binlogs from `since` (Unix microseconds), or a little earlier, to the last committed event."""
+        found = None if since is None else self._find(since // SECOND)
+        listed = self._client.binlogs()  # second, so that it has the found file
+        if found is not None and (files := _from_file(listed, found.file)):
+            position = found.position
+        else:
+            files, position = list(dropwhile(lambda file: _is_before(file.last_time, since), listed)), FIRST_POSITION
+        begins = listed[0].first_time if listed else None
+        self.starts_at_oldest = len(files) == len(listed) and (
+            since is None or begins is None or since < begins * SECOND
+        )
+        yield from self._read_files(files, position, since)
+
+    def read_from(self, start: FilePosition, since: int) -> Iterator[Run | Gap]:
+        """Yield the binlogs from the transaction at `start`, which was committed at `since` or later."""
+        files = _from_file(self._client.binlogs(), start.file)
+        if not files:
+            yield Gap(f"{start.file} has been purged")
+        yield from self._read_files(files, start.offset, since)
+
+    def _read_files(self, files: Sequence[Binlog], position: int, since: int | None) -> Iterator[Run | Gap]:
+        failures = 0
+        for file in files:
+            if file.gap and not _is_before(file.gap_time, since):
+                yield Gap(f"before or in {file.name}, {file.gap}", is_placed=False)
+            self._error = ""
+            yield Run(file.name, position, self._download(file.name, position))
+            position, failures = FIRST_POSITION, failures + 1 if self._error else 0
+            if failures == _MAX_FAILURES:
+                raise OperationError(
+                    f"cannot read {file.name} or the files before it, so the search stopped there: {self._error}"
+                )
+            if self._error:
+                yield Gap(f"cannot read all of {file.name}: {self._error}", is_temporary=True)
+
+    def _find(self, second: int) -> BinlogPosition | None:
+        """Return the first transaction from `second` on; None if that is before or after all binlogs."""
+        try:
+            return self._client.find_time(second)
+        except NoResponseError:
+            raise
+        except AdminError:
+            return None  # any other reason, such as a wrong token, stops the next request too
+
+    def _download(self, name: str, position: int) -> Iterator[bytes]:
+        try:
+            with self._client.download_binlog(name, position) as read:
+                if read(len(BINLOG_MAGIC)) != BINLOG_MAGIC:
+                    raise AdminError(f"{self._client.url} sent something else than a binlog file")
+                while chunk := read(CHUNK):
+                    yield chunk
+        except AdminError as error:
+            self._error = str(error)
+            raise IncompleteError from error
+
+
+def _from_file(files: Sequence[Binlog], name: str) -> list[Binlog]:
+    return list(dropwhile(lambda file: file.name != name, files))
+
+
+def _is_before(second: int | None, since: int | None) -> bool:
+    return since is not None and second is not None and second < since // SECOND
