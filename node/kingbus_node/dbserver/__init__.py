@@ -2,6 +2,7 @@
 
 `dialect`     how a flavor and version spells each statement, and what it can do; pure
 `client`      the connection and its login, and binlog dumps
+`create_table`  the parser of SHOW CREATE TABLE, over `sql_words`; it and `facts.tables` describe `columns`; pure
 `facts`       one reader for each fact about a server
 `comparison`  a server's transactions against the log's; pure
 `executor`    sends changes, or in a dry run records them

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from contextlib import closing
-from functools import partial
+from dataclasses import replace
 
 import pytest
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.create_table import CreateTable
 from kingbus_node.dbserver.dba.engines import read_non_transactional_tables
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dialect import quote_table
 from kingbus_node.dbserver.facts.binlog_heads import read_binlog_heads
 from kingbus_node.dbserver.facts.foreign_keys import CascadingKey, read_cascading_keys
 from kingbus_node.dbserver.facts.gtids import read_gtids
-from kingbus_node.dbserver.facts.tables import TableColumn, UniqueIndex, has_triggers, read_table
+from kingbus_node.dbserver.facts.tables import UniqueIndex, has_triggers, read_table
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.util.addresses import Address
 
@@ -42,12 +44,15 @@ def test_table_has_its_columns_and_unique_indexes(connection):
     table = read_table(connection, ORDERS)
     key, code, twice = table.columns
     assert (table.kind, table.engine) == ("BASE TABLE", "InnoDB")
-    stored = partial(TableColumn, formula="", is_virtual=False, is_always_logged=True)
-    assert key == stored("id", "int", True, "binary", declaration=key.declaration)
-    assert code == stored("Code", "char", False, "latin1", collation="latin1_swedish_ci", declaration=code.declaration)
+    assert key == TableColumn("id", "int", key.declaration)
+    assert code == TableColumn("Code", "char", code.declaration, "latin1_swedish_ci", is_nullable=True)
+    assert (key.unsigned, key.charset, code.unsigned, code.charset) == (True, "binary", False, "latin1")
     assert code.declaration.startswith("char(")
     assert "`id` * 2" in twice.formula
-    assert (twice.is_virtual, twice.is_always_logged) == (True, connection.dialect.flavor is Flavor.MYSQL)
+    assert twice.is_virtual
+    shown = connection.table(f"SHOW CREATE TABLE {quote_table(ORDERS)}")[0]["Create Table"]
+    parsed = [clause.column for clause in CreateTable(shown, {"latin1": "latin1_swedish_ci"}).clauses]
+    assert parsed == [key, code, replace(twice, formula=f"({twice.formula})")]
     assert table.unique_indexes == (
         UniqueIndex("PRIMARY", ("id",), is_hash=False, finds_rows=True),
         UniqueIndex("by_code", ("code", "id"), is_hash=False, finds_rows=False),

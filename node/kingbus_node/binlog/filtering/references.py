@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.statement_kind import read_kind
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.tokens import Tokens
 
@@ -73,8 +74,7 @@ def _table_options(option: str, text: str, statement: Statement) -> Iterator[tup
     if option not in text.upper():
         return
     tokens = tokens_of(text, statement)
-    verb = tokens.advance()
-    tokens.find("TABLE")
+    verb = read_kind(tokens).verb
     tokens.skip("IF", "NOT", "EXISTS")
     table = tokens.name()
     while tokens.token:

@@ -6,22 +6,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.queries import Queries, Row
-
-
-@dataclass(frozen=True, slots=True)
-class TableColumn:
-    name: str
-    type: str  # DATA_TYPE, such as "int"
-    unsigned: bool
-    charset: str  # "binary" if it has none
-    formula: str  # of a generated column
-    is_virtual: bool
-    is_always_logged: bool  # by binlog_row_image = FULL; MariaDB may leave out a generated column
-    collation: str = ""  # '' if it has none
-    is_stamped: bool = False  # by ON UPDATE CURRENT_TIMESTAMP
-    declaration: str = ""  # COLUMN_TYPE, such as "enum('a','b')"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,25 +75,23 @@ def read_json_format(server: Queries) -> JsonFormat:
 
 def _read_columns(server: Queries, where: str) -> tuple[TableColumn, ...]:
     rows = server.query(
-        "SELECT COLUMN_NAME, CAST(DATA_TYPE AS CHAR), COLUMN_TYPE LIKE '% unsigned%', CHARACTER_SET_NAME, "
-        "GENERATION_EXPRESSION, EXTRA LIKE '%VIRTUAL GENERATED%', COLLATION_NAME, LOWER(EXTRA) LIKE '%on update%', "
-        "CAST(COLUMN_TYPE AS CHAR) "
+        "SELECT COLUMN_NAME, CAST(DATA_TYPE AS CHAR), CAST(COLUMN_TYPE AS CHAR), COLLATION_NAME, "
+        "GENERATION_EXPRESSION, IS_NULLABLE, UPPER(EXTRA) "
         f"FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
     )
     return tuple(
         TableColumn(
             name=str(name),
             type=str(kind),
-            unsigned=unsigned == "1",
-            charset=charset or "binary",
-            formula=formula or "",
-            is_virtual=virtual == "1",
-            is_always_logged=not (formula and server.dialect.is_mariadb),
-            collation=collation or "",
-            is_stamped=stamped == "1",
             declaration=str(declaration),
+            collation=collation or "",
+            formula=formula or "",
+            is_nullable=nullable == "YES",
+            is_virtual="VIRTUAL GENERATED" in str(extra),
+            is_invisible="INVISIBLE" in str(extra),
+            is_stamped="ON UPDATE" in str(extra),
         )
-        for name, kind, unsigned, charset, formula, virtual, collation, stamped, declaration in rows
+        for name, kind, declaration, collation, formula, nullable, extra in rows
     )
 
 

@@ -10,15 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from kingbus_node.dbserver.dialect import quote_name
-from kingbus_node.dbserver.fingerprints.definition import Column
+from kingbus_node.dbserver.columns import TableColumn
 
 INTEGER_TYPES: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint"})
 TEMPORAL_TYPES: Final = frozenset({"date", "time", "datetime", "timestamp"})
 _END_OF_TIME: Final = "TIMESTAMP '2038-01-19 03:14:07.999999'"  # MariaDB 11.5 moved it to 2106
 
 
-def sum_of_rows(columns: Iterable[Column], *, exact_json: bool) -> str:
+def sum_of_rows(columns: Iterable[TableColumn], *, exact_json: bool) -> str:
     """Return the select list for the number of rows and the sum of their checksums, for a neutral session.
 
     Without `exact_json`, 1.0 equals 1 in JSON.
@@ -32,9 +31,9 @@ def sum_of_rows(columns: Iterable[Column], *, exact_json: bool) -> str:
     return f"COUNT(*), SUM(CRC32(CRC32(CONCAT_WS('', {values}))))"
 
 
-def _text(column: Column, *, exact_json: bool) -> str:
-    name = quote_name(column.name)
-    if column.period_edge == "end":
+def _text(column: TableColumn, *, exact_json: bool) -> str:
+    name = column.quoted_name
+    if column.formula == "ROW END":
         return f"IF({name} >= {_END_OF_TIME}, 'current', {name})"
     if column.type in INTEGER_TYPES or column.type in TEMPORAL_TYPES or column.type == "decimal":
         return name

@@ -6,34 +6,35 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.fingerprints.checksum import INTEGER_TYPES, TEMPORAL_TYPES
-from kingbus_node.dbserver.fingerprints.definition import Column, Definition
+from kingbus_node.dbserver.fingerprints.definition import Definition
 from kingbus_node.dbserver.fingerprints.model import Bound, KeyRange, digest
 
 _NUMBERS: Final = INTEGER_TYPES | {"decimal", "year", "bit", "enum"}
 _QUOTED: Final = TEMPORAL_TYPES | {"uuid", "inet4", "inet6"}
 _STRINGS: Final = frozenset({"char", "varchar", "binary", "varbinary"})
-_CODECS: Final = {"utf8mb3": "utf-8", "utf8mb4": "utf-8", "ascii": "ascii", "latin1": "cp1252", "": "ascii"}
+_CODECS: Final = {"utf8mb3": "utf-8", "utf8mb4": "utf-8", "ascii": "ascii", "latin1": "cp1252", "binary": "ascii"}
 _REVERSED: Final = str.maketrans("<>", "><")
 
 
 @dataclass(frozen=True, slots=True)
 class KeyColumn:
-    column: Column
+    column: TableColumn
     is_descending: bool
 
     @property
     def selected(self) -> str:
         """The SQL for its value in a bound."""
-        name = quote_name(self.column.name)
+        name = self.column.quoted_name
         if self.column.type in _STRINGS:
             return f"HEX({name})"
         return f"{name} + 0" if self.column.type in _NUMBERS else f"CONCAT({name})"
 
     def condition(self, operator: str, value: str) -> str:
         """Compare the column with a value in the order of the index, so that ``>`` means later."""
-        name, operator = quote_name(self.column.name), self.in_value_order(operator)
+        name, operator = self.column.quoted_name, self.in_value_order(operator)
         if self.column.type == "enum" and operator != "=":
             # A server finds no range of an index for < or > on an ENUM.
             number, members = int(value), range(len(self.column.members) + 1)
@@ -41,7 +42,7 @@ class KeyColumn:
             chosen = [*beyond, number] if "=" in operator else beyond
             return f"{name} IN ({', '.join(map(str, chosen))})" if chosen else "FALSE"
         if self.column.type in _STRINGS:
-            return f"{name} {operator} _{self.column.charset or 'binary'} X'{value}'"
+            return f"{name} {operator} _{self.column.charset} X'{value}'"
         return f"{name} {operator} {value if self.column.type in _NUMBERS else quote(value)}"
 
     def in_value_order(self, operator: str) -> str:
@@ -72,7 +73,7 @@ class ChunkKey:
             return None
         columns: list[KeyColumn] = []
         for column, is_descending in definition.key.parts:
-            if column.type not in _NUMBERS | _QUOTED | _STRINGS or column.period_edge:
+            if column.type not in _NUMBERS | _QUOTED | _STRINGS or column.is_period:
                 break
             columns.append(KeyColumn(column, is_descending))
         is_unique = len(columns) == definition.key.length and not definition.is_versioned
@@ -90,7 +91,7 @@ class ChunkKey:
 
     @property
     def order(self) -> str:
-        return ", ".join(quote_name(one.column.name) + (" DESC" if one.is_descending else "") for one in self.columns)
+        return ", ".join(one.column.quoted_name + (" DESC" if one.is_descending else "") for one in self.columns)
 
     def condition(self, keys: KeyRange) -> str:
         """Return the condition for a range. It spells (a, b) > (1, 2) out, for which no server would use the index."""

@@ -18,15 +18,15 @@ from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError, Refused
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Kind, ObjectName, Part, Scope, digests
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot, read_pages
-from kingbus_node.dbserver.fingerprints.sql_text import (
+from kingbus_node.dbserver.fingerprints.tables import user_databases
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.sql_words import (
     canonical_word,
     group_end,
     printed_tokens,
     typed_tokens,
     without_display_width,
 )
-from kingbus_node.dbserver.fingerprints.tables import user_databases
-from kingbus_node.dbserver.queries import Queries
 
 _Record = Mapping[str, str | None]
 _Parts = Mapping[Part, object]

@@ -9,11 +9,13 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from kingbus_node.dbserver.columns import HIDDEN_PERIOD
+from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS
 from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dialect import Dialect, quote, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.fingerprints.checksum import sum_of_rows
-from kingbus_node.dbserver.fingerprints.definition import Column, Definition, parse_definition
+from kingbus_node.dbserver.fingerprints.definition import Definition, parse_definition
 from kingbus_node.dbserver.fingerprints.keys import ChunkKey
 from kingbus_node.dbserver.fingerprints.model import (
     WHOLE_TABLE,
@@ -28,22 +30,15 @@ from kingbus_node.dbserver.fingerprints.model import (
     digests,
 )
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
-from kingbus_node.dbserver.fingerprints.sql_text import canonical_word, printed_tokens
 from kingbus_node.dbserver.queries import Queries, Row
+from kingbus_node.dbserver.sql_words import canonical_word, printed_tokens
 
 CHUNK_ROWS: Final = 50_000
 """The rows in each of a table's first 100 chunks. Each further 100 have that many more, so 10^9 rows make 2,000."""
 
-_WITHOUT_OWN_ROWS: Final = frozenset(
-    {"blackhole", "connect", "federated", "mrg_myisam", "oqgraph", "sphinx", "spider", "vp", "sequence"}
-)
 _WITH_SNAPSHOTS: Final = frozenset({"innodb", "rocksdb", "tokudb"})
 _INVALID_LITERAL: Final = (1267, 1292, 1300, 1366, 1525)
 """The errors for a bound that a column has stored, but that the server does not take in a statement."""
-_HIDDEN_PERIOD: Final = (
-    Column("row_start", "timestamp", period_edge="start"),
-    Column("row_end", "timestamp", period_edge="end"),
-)
 
 _T = TypeVar("_T")
 
@@ -61,7 +56,7 @@ def tables_outside_snapshot(server: Queries) -> list[ObjectName]:
             "SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES "
             f"WHERE TABLE_SCHEMA = {quote(database)} AND TABLE_TYPE NOT IN ('VIEW', 'SEQUENCE')"
         )
-        if engine and engine.lower() not in _WITH_SNAPSHOTS | _WITHOUT_OWN_ROWS
+        if engine and engine.lower() not in _WITH_SNAPSHOTS | WITHOUT_OWN_ROWS
     ]
 
 
@@ -114,11 +109,11 @@ class Table:
         self, snapshot: Snapshot, name: ObjectName, definition: Definition, *, with_history: bool, exact_json: bool
     ) -> None:
         self._snapshot, self.name, self.definition = snapshot, name, definition
-        self.has_rows = definition.engine not in _WITHOUT_OWN_ROWS
+        self.has_rows = definition.engine not in WITHOUT_OWN_ROWS
         self.has_snapshots = definition.engine in _WITH_SNAPSHOTS
         self.key = ChunkKey.of(definition)
-        columns = [column for column in definition.columns if not column.period_edge]
-        period = [column for column in definition.columns if column.period_edge] or _HIDDEN_PERIOD
+        columns = [column for column in definition.columns if not column.is_period]
+        period = [column for column in definition.columns if column.is_period] or HIDDEN_PERIOD
         self._source = _sql(name)
         # A history by transaction ids means something only on its own server, and no dump has it.
         if definition.is_versioned and with_history and period[0].type == "timestamp":

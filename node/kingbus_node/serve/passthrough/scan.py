@@ -3,6 +3,9 @@
 Where a string ends depends on the session: on NO_BACKSLASH_ESCAPES, on ANSI_QUOTES, and on the character set, since the
 second byte of a character may be that of a backslash or a backtick. Status flags report only the first. Asking the
 source for the others would reset the session's warnings and ROW_COUNT(), so `possible_syntaxes` lists what may apply.
+
+Each command passes here, so this has a scanner of its own: `sql.lexer` takes 7 times as long for a short query, and 70
+times for a list of 300 numbers.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
-from kingbus_node.dbserver.dba.sql_dump.tables import Column
+from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.dialect import Dialect
 
 GEOMETRIES: Final = frozenset(
@@ -36,13 +36,13 @@ _OWN_TEXT_FORM: Final = frozenset({"uuid", "inet4", "inet6"})  # MariaDB would t
 _UTF8: Final = frozenset({"utf8", "utf8mb3", "utf8mb4"})
 
 
-def literal(column: Column, dialect: Dialect, value: str = "") -> str:
+def literal(column: TableColumn, dialect: Dialect, value: str = "") -> str:
     """Return an expression for the literal of a column's value, or of the expression `value` of the same type.
 
     Its result needs `finish`. It is NULL, rather than the word, if it would exceed max_allowed_packet. MySQL's JSON is
     not handled here: see `json_values`.
     """
-    value, kind = value or column.name, column.kind
+    value, kind = value or column.quoted_name, column.type
     if kind in _NUMBERS:
         spelled = f"CONCAT({value})"
     elif kind in _BY_NUMBER:
@@ -57,7 +57,7 @@ def literal(column: Column, dialect: Dialect, value: str = "") -> str:
         spelled = f"IF({value} = 0 AND ATAN2({value}, -1) < 0, '-1e-50', CONCAT({value} * 1e0))"
     elif kind in _OWN_TEXT_FORM or column.charset == "latin1":  # each byte of latin1 has a character of its own
         spelled = _quoted(f"CONVERT({value} USING utf8mb4)")
-    elif column.charset and column.charset != "binary":
+    elif column.charset != "binary":
         text = f"CONVERT({value} USING utf8mb4)"
         survives = f"CAST(CONVERT({text} USING {column.charset}) AS BINARY) = CAST({value} AS BINARY)"
         spelled = f"IF({survives}, CAST({_quoted(text)} AS BINARY), {hex_literal(value)})"

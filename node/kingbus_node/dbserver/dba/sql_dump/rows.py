@@ -10,11 +10,12 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.client.raw_result import RawResult
+from kingbus_node.dbserver.columns import HIDDEN_PERIOD, TableColumn
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.sql_dump import json_values
 from kingbus_node.dbserver.dba.sql_dump.literals import GAP, GEOMETRIES, finish, literal, quote_bytes
 from kingbus_node.dbserver.dba.sql_dump.session import UTC, DumpSession, to_bytes
-from kingbus_node.dbserver.dba.sql_dump.tables import Column, Table
+from kingbus_node.dbserver.dba.sql_dump.tables import Table
 from kingbus_node.dbserver.dba.sql_dump.time_zones import candidate_zones, zone_name
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.errors import QueryError
@@ -29,7 +30,6 @@ _MAX_LENGTHS: Final = {
     **dict.fromkeys(("mediumtext", "mediumblob", "longtext", "longblob", "json", *GEOMETRIES), 1 << 32),
 }
 """The types whose values do not count toward a row's limit of 64 KiB."""
-_HIDDEN_PERIOD: Final = tuple(Column(name, "timestamp(6)", "", False, True, 0) for name in ("row_start", "row_end"))
 
 
 class RowWriter:
@@ -41,18 +41,18 @@ class RowWriter:
     def __init__(self, session: DumpSession, table: Table) -> None:
         self._session, self._table = session, table
         self.count = self.unmatched = 0
-        columns = [column for column in table.columns if not column.is_generated]
-        self._has_history = table.is_versioned and session.dialect.can_load_history
+        columns = [column for column in table.columns if not column.formula]
+        self._has_history = table.definition.is_versioned and session.dialect.can_load_history
         if self._has_history:
             columns += _period(table)
-        is_plain = tuple(columns) == table.columns and not any(" INVISIBLE" in table.keywords(c) for c in columns)
-        names = "" if is_plain else f" ({', '.join(column.name for column in columns)})"
+        is_plain = tuple(columns) == table.columns and not any(column.is_invisible for column in columns)
+        names = "" if is_plain else f" ({', '.join(column.quoted_name for column in columns)})"
         self._insert = to_bytes(f"INSERT INTO {quote_name(table.name)}{names} VALUES (")
         # Without an index, the rows come in their stored order, and so in the same order each time.
         self._from = f"FROM {table.full_name}{' FOR SYSTEM_TIME ALL' if self._has_history else ''} USE INDEX ()"
-        large = [column for column in columns if column.kind in _MAX_LENGTHS]
+        large = [column for column in columns if column.type in _MAX_LENGTHS]
         self._max_inline = min(session.max_packet, _MIN_PACKET) // (_GROWTH * max(1, len(large)))
-        self._apart = [column for column in large if _MAX_LENGTHS[column.kind] > self._max_inline]
+        self._apart = [column for column in large if _MAX_LENGTHS[column.type] > self._max_inline]
         literals = ", ',', ".join(map(self._literal_or_gap, columns))
         # The first argument makes the result binary, so that no column is converted to another's character set.
         self._row = f"CONCAT(CAST('' AS BINARY), {literals})" if columns else "''"
@@ -121,17 +121,20 @@ class RowWriter:
         values = [f"({condition})", f"IF({condition}, {self._row}, NULL)"] if condition else [self._row]
         return self._session.start(f"SELECT {', '.join([*values, *self._further_values])} {self._from}")
 
-    def _values_apart(self, column: Column) -> list[str]:
-        if column.kind == "json":
-            return [json_values.types_query(self._session, self._table.full_name, column.name), column.name]
-        return [f"IF(LENGTH({column.name}) > {self._max_inline}, {column.name}, NULL)"]
+    def _values_apart(self, column: TableColumn) -> list[str]:
+        if column.type == "json":
+            return [
+                json_values.types_query(self._session, self._table.full_name, column.quoted_name),
+                column.quoted_name,
+            ]
+        return [f"IF(LENGTH({column.quoted_name}) > {self._max_inline}, {column.quoted_name}, NULL)"]
 
-    def _literal_or_gap(self, column: Column) -> str:
-        if column.kind == "json":
-            return f"IF({column.name} IS NULL, 'NULL', '{GAP}')"
+    def _literal_or_gap(self, column: TableColumn) -> str:
+        if column.type == "json":
+            return f"IF({column.quoted_name} IS NULL, 'NULL', '{GAP}')"
         spelled = literal(column, self._session.dialect)
         if column in self._apart:
-            return f"IF(LENGTH({column.name}) > {self._max_inline}, '{GAP}', {spelled})"
+            return f"IF(LENGTH({column.quoted_name}) > {self._max_inline}, '{GAP}', {spelled})"
         return spelled
 
     def _read_row(self, result: RawResult) -> Iterator[bytes]:
@@ -145,7 +148,7 @@ class RowWriter:
         fillings: list[bytes] = []
         variables: list[bytes] = []
         for column in self._apart:
-            is_json = column.kind == "json"
+            is_json = column.type == "json"
             types = result.read_value() if is_json else None
             if (length := result.read_length()) is None:
                 continue
@@ -185,15 +188,15 @@ class RowWriter:
             yield from (self._insert, values, b");\n")
 
 
-def _period(table: Table) -> Sequence[Column]:
+def _period(table: Table) -> Sequence[TableColumn]:
     """Return the two columns that say when a row of a system-versioned table was current."""
-    named = [column for column in table.columns if " AS ROW " in table.keywords(column)]
-    if any(column.kind != "timestamp" for column in named):
+    named = [column for column in table.columns if column.is_period]
+    if any(column.type != "timestamp" for column in named):
         raise OperationError(
             f"{table} is versioned by transaction id, and SQL cannot load such a history. Use a physical tool, as "
             "with `kingbus backup create --command`"
         )
-    return named or _HIDDEN_PERIOD
+    return named or HIDDEN_PERIOD
 
 
 def _set_variables(pieces: Iterator[bytes], length: int, variables: list[bytes]) -> Iterator[bytes]:

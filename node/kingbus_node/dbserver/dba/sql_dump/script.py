@@ -124,7 +124,7 @@ class DumpScript:
             return False
         with contextlib.suppress(QueryError):  # a provider's server may refuse it, whatever the account's privileges
             self._session.query(f"SELECT * FROM {_SYSTEM}.{quote_name(name)} LIMIT 1")
-            engine = read_table(self._session, _SYSTEM, name).engine
+            engine = read_table(self._session, _SYSTEM, name).definition.engine
         self._session.release_tables()
         if engine != "innodb":
             record.ignored.add(table_pattern(full_name))
@@ -180,26 +180,26 @@ class DumpScript:
     def _table(self, database: str, name: str) -> Iterator[bytes]:
         try:
             table = read_table(self._session, database, name)
-            lines = self._definitions.lines(table)
+            statement = self._definitions.statement(table)
             if is_provider_object(database, name):
-                lines = [line.replace(_SYSTEM_TABLESPACE, "", 1) if line.startswith(")") else line for line in lines]
+                statement = statement.replace(f"\n){_SYSTEM_TABLESPACE}", "\n)", 1)
             comment = f"\n--\n-- Table structure for table {' '.join(quote_name(name).splitlines())}\n--\n\n"
-            yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n" + "\n".join(lines) + ";\n")
+            yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n{statement};\n")
             if table.columns:
-                yield from self._rows(table, zone_condition(table, lines))
+                yield from self._rows(table, zone_condition(table, statement))
             self._session.release_tables()
         except QueryError as error:
             raise OperationError(f"cannot read the table {database}.{name}: {error}") from error
 
     def _rows(self, table: Table, condition: str) -> Iterator[bytes]:
         name, before, after = quote_name(table.name), "", ""
-        engine = "sequence" if " SEQUENCE=1" in table.options else table.engine
+        engine = "sequence" if table.definition.is_sequence else table.definition.engine
         if engine in ("myisam", "aria") and table.database != _SYSTEM:
             before, after = f"ALTER TABLE {name} DISABLE KEYS;\n", f"ALTER TABLE {name} ENABLE KEYS;\n"
         elif engine == "innodb":
             if self._session.dialect.loads_in_bulk:
                 before, after = "BEGIN;\n", "COMMIT;\n"
-            if not self._updates_statistics or "STATS_AUTO_RECALC=0" in table.options:
+            if not self._updates_statistics or table.definition.option("stats_auto_recalc") == ["0"]:
                 after += f"ANALYZE TABLE {name};\n"
         writer = RowWriter(self._session, table)
         yield to_bytes(before)

@@ -7,12 +7,14 @@ of the session which wrote the row. So each row is loaded under a time zone that
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from typing import Final
 
-from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING, Column, Table
+from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.create_table import CreateTable
+from kingbus_node.dbserver.dba.sql_dump.tables import Table
+from kingbus_node.dbserver.sql_words import printed_tokens
 
-_FORMULA: Final = re.compile(rf"{NAME} (?:{STRING}|[^'])*? GENERATED ALWAYS AS \(", re.DOTALL)
-_TOKEN: Final = re.compile(rf"{STRING}|{NAME}|[()]", re.DOTALL)
 _USES_ZONE: Final = re.compile(r"\b(from_unixtime|unix_timestamp)\(")
 _HOUR: Final = 60
 _WEST, _EAST = -14 * _HOUR + 1, 14 * _HOUR  # minutes; only MySQL 8 takes the last hour at each end
@@ -34,43 +36,32 @@ def zone_name(minutes: int) -> str:
     return f"{'-' if minutes < 0 else '+'}{abs(minutes) // _HOUR:02}:{abs(minutes) % _HOUR:02}"
 
 
-def zone_condition(table: Table, lines: list[str]) -> str:
+def zone_condition(table: Table, statement: str) -> str:
     """Return the condition that the session's time zone gives a row its stored values; '' if every zone does.
-    `lines` are those of the table's exact definition.
+    `statement` is the table's exact definition.
     """
-    formulas = {column: formula for column in table.columns if (formula := _formula(lines[column.line]))}
-    dependent = {column.name for column in table.columns if column.kind == "timestamp"}
-    for _ in formulas:  # one formula may use another
-        for column, formula in formulas.items():
-            if _USES_ZONE.search(formula) or not dependent.isdisjoint(_TOKEN.findall(formula)):
-                dependent.add(column.name)
+    generated = [column for column in table.columns if column.formula and not column.is_period]
+    if generated and statement != table.definition.text:
+        exact = {clause.column.name: clause.column.formula for clause in CreateTable(statement, {}).clauses}
+        generated = [replace(column, formula=exact[column.name]) for column in generated]
+    dependent = {column.quoted_name for column in table.columns if column.type == "timestamp"}
+    for _ in generated:  # one formula may use another
+        for column in generated:
+            if _USES_ZONE.search(column.formula) or not dependent.isdisjoint(printed_tokens(column.formula)):
+                dependent.add(column.quoted_name)
     return " AND ".join(
-        _is_stored_value(column, formula)
-        for column, formula in formulas.items()
-        if column.name in dependent and ") STORED" in table.keywords(column)
+        _is_stored_value(column) for column in generated if column.quoted_name in dependent and not column.is_virtual
     )
 
 
-def _formula(line: str) -> str:
-    """Return the expression of a generated column with its parentheses; '' for another column."""
-    found = _FORMULA.match(line.lstrip())
-    if found is None:
-        return ""
-    rest, depth = found.string[found.end() - 1 :], 0
-    for token in _TOKEN.finditer(rest):
-        depth += {"(": 1, ")": -1}.get(token[0], 0)
-        if not depth:
-            return rest[: token.end()]
-    return ""
-
-
-def _is_stored_value(column: Column, formula: str) -> str:
+def _is_stored_value(column: TableColumn) -> str:
     """Return the condition that a column has the formula's value, after the conversion to its type."""
-    kind, exact_type = column.kind, column.type.partition(" ")[0].replace("timestamp", "datetime")
+    name, formula = column.quoted_name, column.formula
+    kind, exact_type = column.type, column.declaration.partition(" ")[0].replace("timestamp", "datetime")
     if kind in ("date", "time", "datetime", "timestamp", "decimal"):
-        return f"{column.name} <=> CAST({formula} AS {exact_type})"
+        return f"{name} <=> CAST({formula} AS {exact_type})"
     if kind.endswith("int"):
-        return f"{column.name} <=> CAST({formula} AS DECIMAL(65))"
-    if column.charset and kind not in ("enum", "set"):
-        return f"CAST({column.name} AS BINARY) <=> CAST(CONVERT({formula} USING {column.charset}) AS BINARY)"
-    return f"{column.name} <=> {formula}"
+        return f"{name} <=> CAST({formula} AS DECIMAL(65))"
+    if column.collation and kind not in ("enum", "set"):
+        return f"CAST({name} AS BINARY) <=> CAST(CONVERT({formula} USING {column.charset}) AS BINARY)"
+    return f"{name} <=> {formula}"

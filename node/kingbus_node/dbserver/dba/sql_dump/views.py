@@ -13,9 +13,9 @@ from typing import Final
 
 from kingbus_node.dbserver.dba.sql_dump.programs import as_created
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
-from kingbus_node.dbserver.dba.sql_dump.tables import NAME, STRING
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError
+from kingbus_node.util.sql_syntax import NAME, STRING
 
 _REFERENCE: Final = re.compile(rf"{STRING}|({NAME})(?:\.({NAME}))?(\(?)", re.DOTALL)
 _AS_DEFINER: Final = re.compile(rf"((?:{NAME}|[^`])*? SQL SECURITY )DEFINER ")

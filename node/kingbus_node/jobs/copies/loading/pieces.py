@@ -2,6 +2,8 @@
 
 Rows are nearly all of a dump, and are not parsed: these tools escape each line feed in a value, so an INSERT ends at
 the first line that ends in a semicolon. Other statements are read as the server's client reads them.
+
+Reading the rows with the tokenizer of `util.sql_syntax` would take over 100 times as long.
 """
 
 from __future__ import annotations

@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import re
+from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final, Self
 
-from kingbus_node.jobs.copies.loading.pieces import NAME
+from kingbus_node.dbserver.create_table import CreateTable
+from kingbus_node.dbserver.dba.sql_dump.session import to_bytes
 
-_STRING: Final = rb"'(?:[^'\\]|''|\\.)*'"
-_QUOTED: Final = re.compile(rb"%b|`[^`]*`|\"[^\"]*\"" % _STRING, re.DOTALL)
-_INNODB: Final = re.compile(rb"\n\)[^\n]* ENGINE=InnoDB\b")
-_DEPENDS_ON_ORDER: Final = re.compile(
-    rb"\n  (?:FULLTEXT|SPATIAL|VECTOR) | WITH SYSTEM VERSIONING| USING HASH| WITHOUT OVERLAPS| SEQUENCE=1"
-)
-"""Document ids and history partitions follow the order of the inserts, and the others lock ranges or the table."""
-_COMMENT: Final = re.compile(rb" COMMENT[ =]%b" % _STRING, re.DOTALL)
-_KEY: Final = re.compile(rb"\n  (KEY (%b) \((%b)?[^\n]*?),?(?=\n)" % (NAME, NAME))
-_FOREIGN_KEY: Final = re.compile(rb" FOREIGN KEY \((%b)" % NAME)
+_DEPENDS_ON_ORDER: Final = frozenset({"fulltext", "spatial", "vector", "hash", "overlaps"})
+"""The words of such indexes. Document ids follow the order of the inserts, and the others lock ranges or the table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,33 +27,46 @@ class TablePlan:
 
     @classmethod
     def of(cls, statement: bytes) -> Self:
-        keywords = _QUOTED.sub(b"q", statement)
-        is_ordinary = _DEPENDS_ON_ORDER.search(keywords) is None
+        table = CreateTable(statement.decode(errors="surrogateescape"), {})
+        # History partitions follow the order of the inserts too.
+        is_ordinary = not (table.is_versioned or table.is_sequence) and all(
+            map(_DEPENDS_ON_ORDER.isdisjoint, table.constraints)
+        )
+        has_primary_key = any(item[0] == "primary" for item in table.constraints)
         return cls(
-            is_innodb=_INNODB.search(keywords) is not None,
-            any_order=is_ordinary and b"\n  PRIMARY KEY (" in keywords,  # without one, rows are numbered as they come
-            has_foreign_keys=b" REFERENCES " in keywords,
-            late_keys=_late_keys(statement) if is_ordinary and _survives_alter(statement, keywords) else (),
+            is_innodb=table.engine == "innodb",
+            any_order=is_ordinary and has_primary_key,  # without one, rows are numbered as they come
+            has_foreign_keys="references" in table.words,
+            late_keys=_late_keys(table) if is_ordinary and _survives_alter(table) else (),
         )
 
 
-def _survives_alter(statement: bytes, keywords: bytes) -> bool:
+def _survives_alter(table: CreateTable) -> bool:
     """Return whether ALTER TABLE surely leaves the rest of a definition as it is. It prints expressions and parses them
     again, which can change text outside ASCII. And an index on an expression is also a hidden column.
     """
-    code = _COMMENT.sub(b"", statement)
-    names = (quoted for quoted in _QUOTED.findall(code) if not quoted.startswith(b"'"))
-    is_plain = code.isascii() and b"\\" not in code and not any(b"\n" in name for name in names)
-    return is_plain and not re.search(rb" GENERATED ALWAYS |KEY (?:q )?\([^\n]*(?<=[(,])\(", keywords)
+    words = [word for word in table.words if word != "="]
+    code = (word for before, word in pairwise(words) if before != "comment" or word[0] != "'")
+    is_plain = all(word.isascii() and "\\" not in word and "\n" not in word for word in code)
+    keys = (item for item in table.constraints if "key" in item)
+    has_expressions = any(pair in (("(", "("), (",", "(")) for key in keys for pair in pairwise(key))
+    return is_plain and not has_expressions and "generated" not in words
 
 
-def _late_keys(statement: bytes) -> tuple[tuple[bytes, bytes], ...]:
+def _late_keys(table: CreateTable) -> tuple[tuple[bytes, bytes], ...]:
     """Return the last indexes that are not unique, and serve no foreign key. Added again, they have the same order."""
-    needed = {column.lower() for column in _FOREIGN_KEY.findall(statement)}
+    needed = {_first_column(item) for item in table.constraints if "foreign" in item}
     keys: list[tuple[bytes, bytes]] = []
-    for definition, name, first_column in _KEY.findall(statement):
-        if first_column.lower() in needed or not definition.isascii():
-            keys.clear()
-        else:
-            keys.append((name, definition))
+    for item in table.constraints:
+        if item[0] == "key" and len(item) > 1:
+            # Its line may end with that of an executable comment, which is no word.
+            definition = table.text[item[0].start :].partition("\n")[0].removesuffix(",")
+            if _first_column(item) in needed or not definition.isascii():
+                keys.clear()
+            else:
+                keys.append((to_bytes(table.text[item[1].start : item[1].end]), to_bytes(definition)))
     return tuple(keys)
+
+
+def _first_column(key: Sequence[str]) -> str:
+    return next((word.lower() for before, word in pairwise(key) if before == "("), "")

@@ -9,8 +9,8 @@ from typing import Final, Self
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_map import Column, ColumnType
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.dialect import quote_name
-from kingbus_node.dbserver.facts.tables import JsonFormat, TableColumn, TableDefinition, read_json_format, read_table
+from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.facts.tables import JsonFormat, TableDefinition, read_json_format, read_table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.inversion.forms import Field
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
@@ -61,8 +61,10 @@ class MatchedTable:
         name = mapped.map.name
         definition = _checked_definition(server, name, transaction)
         columns, indexes = definition.columns, definition.unique_indexes
+        # Even with binlog_row_image = FULL, MariaDB may leave out a generated column.
+        optional = [column for column in columns if column.formula and server.dialect.is_mariadb]
         for described, user in maps.items():
-            _check_columns(described, columns, sum(index.is_hash for index in indexes), user)
+            _check_columns(described, columns, optional, sum(index.is_hash for index in indexes), user)
         searched = {*searched, *(column for index in indexes if index.is_usable for column in index.columns)}
         json = read_json_format(server) if any(column.type == "json" for column in columns) else JsonFormat()
         json = json._replace(has_size=json.has_size and compares_json_sizes)
@@ -73,9 +75,8 @@ class MatchedTable:
         }
         index = next((index for index in indexes if index.finds_rows and fields.keys() >= set(index.columns)), None)
         key = [] if index is None else [fields[column] for column in index.columns]
-        return cls(
-            name, definition, list(fields.values()), index.name if index else "", key, _depends_on_time_zone(columns)
-        )
+        uses_time_zone = any(column in optional and not column.is_virtual for column in _local_times(columns))
+        return cls(name, definition, list(fields.values()), index.name if index else "", key, uses_time_zone)
 
 
 def _checked_definition(server: Queries, name: TableName, transaction: Transaction) -> TableDefinition:
@@ -91,21 +92,27 @@ def _checked_definition(server: Queries, name: TableName, transaction: Transacti
     return table
 
 
-def _depends_on_time_zone(columns: Sequence[TableColumn]) -> bool:
-    """Return whether a stored column that images may lack is computed from a TIMESTAMP, directly or not."""
+def _local_times(columns: Sequence[TableColumn]) -> list[TableColumn]:
+    """Return the TIMESTAMP columns, and those that are computed from one, directly or not."""
     local = [column for column in columns if column.type == "timestamp"]
     for source in local:  # the list grows
-        name = quote_name(source.name).lower()
+        name = source.quoted_name.lower()
         local += [column for column in columns if name in column.formula.lower() and column not in local]
-    return any(not column.is_always_logged and not column.is_virtual for column in local)
+    return local
 
 
-def _check_columns(mapped: MappedTable, columns: Sequence[TableColumn], hidden: int, transaction: Transaction) -> None:
-    """Check that the events have `columns`, followed by that many `hidden` ones."""
+def _check_columns(
+    mapped: MappedTable,
+    columns: Sequence[TableColumn],
+    optional: Sequence[TableColumn],
+    hidden: int,
+    transaction: Transaction,
+) -> None:
+    """Check that the events have `columns`, followed by that many `hidden` ones. Images may lack the `optional`."""
     name = mapped.map.name
     if len(mapped.map.columns) != len(columns) + hidden or not all(map(_is_same, mapped.map.columns, columns)):
         raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
-    if any(position in mapped.absent and column.is_always_logged for position, column in enumerate(columns)):
+    if any(position in mapped.absent and column not in optional for position, column in enumerate(columns)):
         raise transaction.cannot_undo(Obstacle.ROW_IMAGE, f"changed {name} while binlog_row_image was not FULL")
 
 

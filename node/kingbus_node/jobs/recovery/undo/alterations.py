@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import ChangeParser, Statement
+from kingbus_node.binlog.filtering.references import tokens_of
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
 from kingbus_node.jobs.recovery.inversion.maintenance import changes_no_data
@@ -54,7 +55,7 @@ def _keeps_columns(parsed: ChangeParser, text: str, statement: Statement) -> boo
         return parsed.if_exists and not parsed.replaces
     if parsed.verb != "ALTER":
         return False
-    tokens = Tokens(text, statement.database, statement.sql_mode, truncated=statement.truncated)
+    tokens = tokens_of(text, statement)
     if tokens.find("IGNORE", "TABLE") != "TABLE":  # IGNORE deletes rows that violate a new key
         return False
     tokens.skip("IF", "EXISTS")

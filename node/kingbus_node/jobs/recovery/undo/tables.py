@@ -11,8 +11,9 @@ from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.rows import read_image
 from kingbus_node.binlog.table_map import ColumnType, TableMap
 from kingbus_node.binlog.values import Value, decode_image
+from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.facts.tables import TableColumn, has_triggers, read_unenforced_checks
+from kingbus_node.dbserver.facts.tables import has_triggers, read_unenforced_checks
 from kingbus_node.jobs.recovery.inversion.forms import Field
 from kingbus_node.jobs.recovery.inversion.lookup import RowLookup
 from kingbus_node.jobs.recovery.inversion.tables import MatchedTable

@@ -1,46 +1,64 @@
-"""SQL as tokens, without the spellings in which equal servers differ."""
+"""SQL as words, without the spellings in which equal servers differ.
+
+Stored fingerprints have digests of these words, so their rules stay as they are where they differ from a server's: a
+hint is code, and only Unicode's letters and digits make up a word.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, Self, TypeVar
 
-_SKIPPED: Final = r"\s+ | /\*M?!\d* | \*/"  # what /*! */ has inside is code
-_COMMENT: Final = r"/\*(?!\+).*?\*/ | (?:--(?=\s|$)|\#)[^\n]*"
-_ESCAPED: Final = r""" [bx]?'(?:[^'\\]++|\\.|'')*+' | "(?:[^"\\]++|\\.|"")*+" """
-_UNESCAPED: Final = r""" [bx]?'(?:[^']++|'')*+' | "(?:[^"]++|"")*+" """
+from kingbus_node.util.sql_syntax import quoted_pattern, token_pattern
 
-
-def _pattern(skipped: str, string: str) -> re.Pattern[str]:
-    return re.compile(rf"{skipped} | ( `(?:[^`]++|``)*+` | {string} | [\w$]+ | . )", re.DOTALL | re.VERBOSE)
-
-
-_PRINTED: Final = _pattern(_SKIPPED, _ESCAPED)
-_TYPED: Final = _pattern(f"{_SKIPPED} | {_COMMENT}", _ESCAPED)
-_TYPED_WITHOUT_ESCAPES: Final = _pattern(f"{_SKIPPED} | {_COMMENT}", _UNESCAPED)
+_NOT_PRINTED: Final = r"(?u: \s | /\*M?!\d* | \*/ )"  # what /*! */ has inside is code
+_NOT_TYPED: Final = rf"{_NOT_PRINTED} | /\*(?!\+).*?\*/ | (?u: --(?=\s|$) | \# ) [^\n]*"
 _UTF8: Final = re.compile(r"^utf8(?=_|$)")
 _INTEGERS: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "year"})
 _RENAMED: Final = {"geomcollection": "geometrycollection"}
 
+_W = TypeVar("_W", bound=str)
+
+
+class Word(str):
+    """A token that knows its place in the statement."""
+
+    __slots__ = ("end", "start")
+    start: int
+    end: int
+
+    @classmethod
+    def at(cls, text: str, start: int, end: int) -> Self:
+        word = cls(text)
+        word.start, word.end = start, end
+        return word
+
 
 def typed_tokens(sql: str, sql_mode: str) -> list[str]:
     """Return the tokens of SQL that a server keeps as it was typed. Comments are dropped, as client programs do."""
-    pattern = _TYPED_WITHOUT_ESCAPES if "NO_BACKSLASH_ESCAPES" in sql_mode else _TYPED
-    return [token for token in pattern.findall(sql) if token]
+    return [token for token, _ in _scan(sql, _NOT_TYPED, escapes="NO_BACKSLASH_ESCAPES" not in sql_mode)]
 
 
-def printed_tokens(sql: str) -> list[str]:
+def printed_tokens(sql: str) -> Sequence[Word]:
     """Return the tokens of SQL that a server has printed. Words are in lower case, and names keep their backticks.
 
     A string loses its introducer, such as _latin1, which tells only how the statement was last sent or parsed.
     """
-    found: list[str] = []
-    for token in filter(None, _PRINTED.findall(sql)):
+    found: list[Word] = []
+    for token, end in _scan(sql, _NOT_PRINTED, escapes=True):
         if token[-1] == "'" and found and found[-1].startswith("_") and found[-1] != "_binary":
             found.pop()
-        found.append(token if token[-1] in "`'\"" else canonical_word(token))
+        found.append(Word.at(token if token[-1] in "`'\"" else canonical_word(token), end - len(token), end))
     return found
+
+
+def _scan(sql: str, skipped: str, *, escapes: bool) -> Iterator[tuple[str, int]]:
+    """Yield each token, and the offset after it."""
+    own = rf"""(?P<own> [bx]{quoted_pattern("'", escapes=escapes)} | (?u:[\w$]+) | [^\x00-\x7f] )"""
+    for match in token_pattern(escapes=escapes, ansi_quotes=False, own=own, skipped=skipped).finditer(sql):
+        if token := match[match.lastgroup or 0]:
+            yield token, match.end()
 
 
 def canonical_word(word: str) -> str:
@@ -69,9 +87,9 @@ def group_end(words: Sequence[str], start: int) -> int:
     return len(words)
 
 
-def split_list(words: Iterable[str]) -> list[list[str]]:
+def split_list(words: Iterable[_W]) -> list[list[_W]]:
     """Split tokens at the commas that are outside parentheses."""
-    items: list[list[str]] = [[]]
+    items: list[list[_W]] = [[]]
     depth = 0
     for word in words:
         if word == "," and depth == 0:
@@ -83,7 +101,3 @@ def split_list(words: Iterable[str]) -> list[list[str]]:
             depth -= 1
         items[-1].append(word)
     return items
-
-
-def unquote_name(token: str) -> str:
-    return token[1:-1].replace("``", "`") if token.startswith("`") else token
