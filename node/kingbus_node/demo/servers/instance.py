@@ -16,7 +16,7 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Self
 
@@ -200,7 +200,18 @@ class Server(Child):
 
     def stop(self) -> None:
         """Shut down cleanly. After a minute, kill the server and raise ServerFailed."""
+        if self.running and self.flavor is Flavor.MYSQL:
+            with suppress(pymysql.err.MySQLError):
+                self._stop_event_scheduler()
         self._end(_STOP_SECONDS, signal.SIGTERM)
+
+    def _stop_event_scheduler(self) -> None:
+        """Spare MySQL 8 a shutdown of 2 to 10 s, in which it waits for its event scheduler and that thread spins.
+
+        A semi-sync source is left alone: its cluster would record the setting, and what it does meanwhile matters.
+        """
+        if not self.sql("SHOW GLOBAL VARIABLES WHERE Variable_name LIKE 'rpl_semi_sync_%_enabled' AND Value = 'ON'"):
+            self.sql("SET GLOBAL event_scheduler = OFF")
 
     def connect(self, *, user: str = "root", password: str = "", database: str | None = None) -> Connection[Cursor]:
         """Open a connection with autocommit on. The caller closes it."""
