@@ -30,6 +30,9 @@ LEAN_MYSQL: Options = {
     "innodb-flush-method": "nosync",
     "innodb-log-writer-threads": "OFF",
     "innodb-sync-spin-loops": 0,
+    "innodb-read-io-threads": 1,  # the start of each thread is awaited in a busy loop
+    "innodb-write-io-threads": 1,
+    "innodb-purge-threads": 1,
     "innodb-log-buffer-size": "8M",
     "innodb-buffer-pool-load-at-startup": "OFF",
 }
