@@ -16,8 +16,8 @@ from .world import Rules
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("seeds", [range(50), range(50, 200)], ids=["0-49", "50-199"])
-@pytest.mark.long(but="0-49")
+@pytest.mark.parametrize("seeds", [range(25), range(25, 200)], ids=["0-24", "25-199"])
+@pytest.mark.long(but="0-24")
 def test_no_seed_violates_an_invariant(seeds) -> None:
     results = [run_seed(seed) for seed in seeds]
     failed = [result for result in results if result.violation is not None]

@@ -152,12 +152,16 @@ def _mariadb_gtids(origin: Origin) -> list[str]:
     return out
 
 
-def test_random_mariadb_gtid_requests_match_source(mariadb: Origin) -> None:
+@pytest.mark.parametrize("count", [125, 250])
+@pytest.mark.long(but="125")
+def test_random_mariadb_gtid_requests_match_source(mariadb: Origin, count: int) -> None:
     random = Random(SEED)
     gtids = _mariadb_gtids(mariadb)
-    mariadb.check(mariadb_by_gtid(random, gtids) for _ in range(250))
+    mariadb.check(mariadb_by_gtid(random, gtids) for _ in range(count))
 
 
-def test_random_mariadb_position_requests_match_source(mariadb: Origin) -> None:
+@pytest.mark.parametrize("count", [75, 150])
+@pytest.mark.long(but="75")
+def test_random_mariadb_position_requests_match_source(mariadb: Origin, count: int) -> None:
     random = Random(SEED)
-    mariadb.check(mariadb_by_position(random, mariadb.positions) for _ in range(150))
+    mariadb.check(mariadb_by_position(random, mariadb.positions) for _ in range(count))
