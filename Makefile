@@ -7,6 +7,8 @@ SOURCES := $(wildcard node operator tests bench scripts/release scripts/site)
 # Parallel test processes: more than the cores, because tests also wait. 0 runs all tests in one process, for a debugger.
 WORKERS := 4
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal
+# One more process, for the tests in tests/waiting.txt. WAITING_WORKER= runs them among the others.
+WAITING_WORKER = $(if $(filter-out 0,$(WORKERS)),-n $$(($(WORKERS) + 1)) --waiting-worker)
 # Which threads `make test-races` pauses at random: see tests/support/thread_jitter/sitecustomize.py.
 WHO := others
 # JITTER=1 pauses threads in the same way in `make failover` and `make quiet`.
@@ -76,7 +78,7 @@ test: venv ## the unit tests, and each feature once on real parts; ARGS="tests/u
 
 .PHONY: test-rest
 test-rest: venv servers programs ## the other tests that CI runs: every fault and special case, on real parts
-	$(PYTEST) --part rest $(ARGS)
+	$(PYTEST) $(WAITING_WORKER) --part rest $(ARGS)
 
 .PHONY: test-all
 test-all: venv servers programs ## both of those, with every flavour and size

@@ -12,7 +12,13 @@ from support import outputs
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 pytest.register_assert_rewrite("support.servers", "support.clusters", "support.filters")  # to show their values too
-pytest_plugins = ["support.servers.fixtures", "support.servers.compatibility", "support.costs", "support.selection"]
+pytest_plugins = [
+    "support.servers.fixtures",
+    "support.servers.compatibility",
+    "support.costs",
+    "support.selection",
+    "support.scheduling",
+]
 
 # `make test` tries the same examples on every run, so that failures are reproducible; `make fuzz` tries new ones.
 settings.register_profile(

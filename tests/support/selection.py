@@ -15,8 +15,8 @@ def pytest_addoption(parser):
     parser.addoption("--on-request", action="store_true", help="also run the tests that are marked `on_request`")
 
 
-def quick_entries():
-    return [f"tests/{line}" for line in QUICK.read_text().splitlines() if line and not line.startswith("#")]
+def read_entries(path):
+    return [f"tests/{line}" for line in path.read_text().splitlines() if line and not line.startswith("#")]
 
 
 def covers(entry, node_id):
@@ -30,8 +30,8 @@ def pytest_ignore_collect(collection_path, config):
         return None
     file = str(collection_path.relative_to(ROOT))
     if part == "rest":
-        return any(covers(entry, file) for entry in quick_entries()) or None
-    return None if any(covers(entry.partition("::")[0], file) for entry in quick_entries()) else True
+        return any(covers(entry, file) for entry in read_entries(QUICK)) or None
+    return None if any(covers(entry.partition("::")[0], file) for entry in read_entries(QUICK)) else True
 
 
 def pytest_collection_modifyitems(config, items):
@@ -48,7 +48,7 @@ def pytest_collection_modifyitems(config, items):
 
 def _quick_tests(items, *, check):
     """Return the tests in quick.txt. With `check`, each of its lines must match one."""
-    found = {entry: [item for item in items if covers(entry, item.nodeid)] for entry in quick_entries()}
+    found = {entry: [item for item in items if covers(entry, item.nodeid)] for entry in read_entries(QUICK)}
     if check and (unknown := [entry for entry, matches in found.items() if not matches]):
         raise pytest.UsageError(f"{QUICK.name} lists tests that do not exist, or are long: {', '.join(unknown)}")
     return {item for matches in found.values() for item in matches}

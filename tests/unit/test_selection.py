@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from support.selection import covers
+from support.paths import ROOT
+from support.scheduling import WAITING
+from support.selection import covers, read_entries
 
 
 @pytest.mark.parametrize(
@@ -20,3 +22,9 @@ from support.selection import covers
 )
 def test_entry_covers_whole_names_only(entry, node_id, covered):
     assert covers(entry, node_id) is covered
+
+
+def test_waiting_list_names_tests_that_exist():
+    for entry in read_entries(WAITING):
+        file, _, name = entry.partition("::")
+        assert f"def {name or 'test_'}" in (ROOT / file).read_text(), entry
