@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hmac
 import json
 import time
@@ -44,6 +45,7 @@ from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.tokens import TokenError, TokenFile
+from kingbus_node.util.waiting import polling
 
 _QUERY_RPC: Final = "look"
 _COMMAND_RPC: Final = "order"
@@ -210,12 +212,12 @@ class AdminCommands:
     def _await_source(self, leader_term: LeaderTerm) -> None:
         """Wait a few seconds for the source reader to connect or fail, so that its status reflects new settings."""
         deadline = time.monotonic() + _CONNECT_WAIT
-        applied = self._ingest.await_applied(leader_term, _CONNECT_WAIT)
-        while applied and time.monotonic() < deadline:
+        if not self._ingest.await_applied(leader_term, _CONNECT_WAIT):
+            return
+        for _ in polling(deadline - time.monotonic(), _POLL_INTERVAL):
             status = self._ingest.status()
             if status.error is not None or status.state is not SourceState.CONNECTING:
                 return
-            time.sleep(_POLL_INTERVAL)
 
     def _change_settings(
         self, what: str, make: Callable[[Metadata], StoredSettings], also: Changes | None = None
@@ -359,14 +361,10 @@ class AdminCommands:
 
     def purge_for_client(self, to: str | None, before: float | None) -> PurgeOutcome | None:
         """Run PURGE BINARY LOGS for a SQL client that is already authorized, so no admin token is needed."""
-        deadline = time.monotonic() + _ELECTION_WAIT
-        while True:
-            try:
+        for _ in polling(_ELECTION_WAIT, _POLL_INTERVAL):
+            with contextlib.suppress(LeaderlessError):
                 return self._purge_without_token(to, before)
-            except LeaderlessError:
-                if time.monotonic() > deadline:
-                    raise
-            time.sleep(_POLL_INTERVAL)
+        return self._purge_without_token(to, before)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
         """Delete the local copies of the archived files that `purge` selects. Return the bytes freed on the leader."""

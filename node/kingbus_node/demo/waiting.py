@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import TypeVar
+
+from kingbus_node.util.waiting import polling
 
 T = TypeVar("T")
 
@@ -29,12 +30,11 @@ def wait_until(
     `what` completes the message "waited n s for ...", and `found` describes the actual state for that message. Without
     an `interval`, the pause between two checks grows with the time waited, so that a long wait costs little.
     """
-    started = time.monotonic()
-    while True:
-        result = condition()
-        if result:
+    for _ in polling(timeout, _growing_pause if interval is None else interval):
+        if result := condition():
             return result
-        waited = time.monotonic() - started
-        if waited >= timeout:
-            raise Timeout(f"waited {timeout:g} s for {what}" + (f"; found {found()}" if found else ""))
-        time.sleep(min(max(_SHORTEST_PAUSE, waited / 15), _LONGEST_PAUSE) if interval is None else interval)
+    raise Timeout(f"waited {timeout:g} s for {what}" + (f"; found {found()}" if found else ""))
+
+
+def _growing_pause(waited: float) -> float:
+    return min(max(_SHORTEST_PAUSE, waited / 15), _LONGEST_PAUSE)

@@ -25,6 +25,7 @@ from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
 
@@ -100,13 +101,11 @@ class Drainer:
     def _await(
         self, leader_term: LeaderTerm, endpoint: Address, condition: Callable[[PolledServer], bool], seconds: float
     ) -> bool:
-        deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
+        for _ in polling(seconds, _POLL_INTERVAL):
             leader_term.check()
             status = self._topology.observe().status(endpoint)
             if status is not None and condition(status):
                 return True
-            time.sleep(_POLL_INTERVAL)
         return False
 
     # The leader's rounds, while no promotion is running

@@ -31,6 +31,7 @@ from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.waiting import polling, wait_until
 
 logger = logging.getLogger(__name__)
 
@@ -287,14 +288,12 @@ class PromotionRunner:
         if (writable := self._topology.metadata.writable) and writable.closing:
             self._topology.record(leader_term, Metadata.writable.to(False))
         with progress.step(Stage.DRAIN, request.to):
-            deadline = time.monotonic() + _CATCH_UP_TIMEOUT
-            while True:
+            for _ in polling(_CATCH_UP_TIMEOUT, _POLL_INTERVAL):
                 seen = self._topology.observe()
-                missing = seen.errant_gtids(final)
-                if not missing or not seen.is_acknowledging(source) or time.monotonic() >= deadline:
+                if not seen.errant_gtids(final) or not seen.is_acknowledging(source):
                     break
-                time.sleep(_POLL_INTERVAL)
-        if not missing:
+        seen = self._topology.observe()
+        if not (missing := seen.errant_gtids(final)):
             return True
         if not seen.is_protected and not request.accept_loss:
             text = f"the last commits on {source} did not reach the cluster, and clients may have seen them: {missing}"
@@ -384,8 +383,8 @@ class PromotionRunner:
             progress.warnings.append(text)
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
-        deadline, reconnected = time.monotonic() + _SEMI_SYNC_TIMEOUT, False
-        while True:
+        reconnected = False
+        for _ in polling(_SEMI_SYNC_TIMEOUT, _POLL_INTERVAL):
             seen = self._topology.observe()
             if seen.is_acknowledging(target):
                 polled = server.poll()
@@ -400,12 +399,11 @@ class PromotionRunner:
                 reconnected = True
             if seen.poll(target).failed:
                 server.poll()  # raises if it has crashed again: waiting on would hold up a failover
-            if time.monotonic() > deadline:
-                raise CommandRejected(
-                    f"not making {target} writable, because the cluster does not acknowledge its commits: "
-                    f"{status.error or status.state.value}"
-                )
-            time.sleep(_POLL_INTERVAL)
+        status = self._topology.observe().reader
+        raise CommandRejected(
+            f"not making {target} writable, because the cluster does not acknowledge its commits: "
+            f"{status.error or status.state.value}"
+        )
 
     def _rejoin_old_source(self, leader_term: LeaderTerm, target: Address, progress: Progress) -> None:
         """Make the old source a replica after a switchover. It takes no writes even if this fails."""
@@ -451,7 +449,6 @@ def _await_long_writes(server: ManagedServer, seconds: float) -> str:
     """Give long write statements a moment to end, and describe those that have not. Waiting for them in SET read_only
     would stall all other writes.
     """
-    deadline = time.monotonic() + seconds
-    while (sessions := server.long_writes()) and time.monotonic() <= deadline:
-        time.sleep(_WRITES_POLL_INTERVAL)
-    return sessions
+    if wait_until(lambda: not server.long_writes(), seconds, _WRITES_POLL_INTERVAL):
+        return ""
+    return server.long_writes()

@@ -35,6 +35,7 @@ from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.waiting import wait_until
 
 logger = logging.getLogger(__name__)
 
@@ -144,9 +145,8 @@ class Topology:
 
     def await_round(self) -> None:
         """Wait a few seconds at most until the controller no longer acts on an earlier configuration."""
-        config, deadline = self.config, time.monotonic() + _ROUND_WAIT
-        while self._round_config not in (None, config, self.config) and time.monotonic() < deadline:
-            time.sleep(_POLL_INTERVAL)
+        config = self.config
+        wait_until(lambda: self._round_config in (None, config, self.config), _ROUND_WAIT, _POLL_INTERVAL)
 
     def _on_reload(self, config: Config) -> None:
         """Poll a new candidate at once, because the round may be a promotion that waits for a hopeless one."""

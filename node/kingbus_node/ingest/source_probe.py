@@ -44,6 +44,7 @@ from kingbus_node.store.metadata import ForgottenDomain
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import polling
 
 T = TypeVar("T")
 
@@ -92,7 +93,9 @@ class SourceProbe:
         if end is None:
             return None
         received: FilePosition | None = None
-        while time.monotonic() < deadline and tracker.connection is dump:
+        for _ in polling(deadline - time.monotonic(), _POLL_INTERVAL):
+            if tracker.connection is not dump:
+                break
             if received is None and dump.batcher.skipped_to.reaches(end):
                 received = FilePosition(*dump.batcher.position)
             state = self._log.state
@@ -104,7 +107,6 @@ class SourceProbe:
                 and state.file.source_end.reaches(received)
             ):
                 return state.visible_index
-            time.sleep(_POLL_INTERVAL)
         return None
 
     def unlogged_changes(self, seconds: float) -> _Unlogged:

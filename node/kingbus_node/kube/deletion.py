@@ -18,6 +18,7 @@ from typing import Final, Self
 
 from kingbus_node.kube.api import ApiError, ServiceApi
 from kingbus_node.kube.dns import resolve
+from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 0.25
 _COLLECTION_TIME: Final = 5.0
@@ -54,13 +55,13 @@ class Deletion:
         collected_at = time.monotonic() + _COLLECTION_TIME
         if not self.is_suspected():
             return False
-        while not self._is_namespace_deleted() and not self._is_collected():
-            now = time.monotonic()
+        for _ in polling(deadline - time.monotonic(), _POLL_INTERVAL):
+            if self._is_namespace_deleted() or self._is_collected():
+                return True
             # No client looks up the headless Service, so it is in no cache.
-            if now >= deadline or (now >= collected_at and resolve(f"{self.name}-nodes.{self.domain}")):
-                return False
-            time.sleep(_POLL_INTERVAL)
-        return True
+            if time.monotonic() >= collected_at and resolve(f"{self.name}-nodes.{self.domain}"):
+                break
+        return False
 
     def _is_collected(self) -> bool:
         is_refused = self._service_status() in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)

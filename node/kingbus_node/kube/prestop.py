@@ -13,7 +13,6 @@ import http.client
 import json
 import os
 import sys
-import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -23,6 +22,7 @@ from kingbus_node.kube.deletion import Deletion
 from kingbus_node.kube.leader_service import POD_NAME_LABEL
 from kingbus_node.util.pem import client_context
 from kingbus_node.util.tokens import authorization, read_token
+from kingbus_node.util.waiting import polling
 
 _TIMEOUT = 20.0
 _POLL_INTERVAL = 0.1
@@ -49,8 +49,7 @@ def main(environ: Mapping[str, str] = os.environ, report: Callable[[str], object
 
 
 def _wait_until_deselected(services: ServiceApi, service: str, pod: str) -> bool:
-    deadline = time.monotonic() + _TIMEOUT
-    while time.monotonic() < deadline:
+    for _ in polling(_TIMEOUT, _POLL_INTERVAL):
         try:
             spec = services.get(service).get("spec")
         except ApiError:
@@ -58,7 +57,6 @@ def _wait_until_deselected(services: ServiceApi, service: str, pod: str) -> bool
         selector = spec.get("selector") if isinstance(spec, dict) else None
         if not isinstance(selector, dict) or selector.get(POD_NAME_LABEL) != pod:
             return True
-        time.sleep(_POLL_INTERVAL)
     return False
 
 

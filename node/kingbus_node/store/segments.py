@@ -6,7 +6,6 @@ import contextlib
 import logging
 import os
 import threading
-import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -37,6 +36,7 @@ from kingbus_node.store.segment import (
     walk,
 )
 from kingbus_node.store.state import LogState
+from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
 
@@ -154,12 +154,11 @@ class Segments:
         generation = self._generation()
         if generation == self._seen_generation:
             return
-        deadline = time.monotonic() + _REPLACE_TIMEOUT
-        while generation % 2:
-            if time.monotonic() > deadline:
-                raise BeingReplacedError("the log is being replaced; try again")
-            time.sleep(_REPLACE_POLL)
-            generation = self._generation()
+        for _ in polling(_REPLACE_TIMEOUT, _REPLACE_POLL):
+            if (generation := self._generation()) % 2 == 0:
+                break
+        else:
+            raise BeingReplacedError("the log is being replaced; try again")
         first_indexes = list_segments(self.directory)
         with self._lock:
             self._first_indexes = first_indexes

@@ -11,15 +11,15 @@ Pause = Callable[[float], object]
 """Lets that many seconds pass. It may raise to end the wait, as `Observer.check_interrupt` does."""
 
 
-def polling(seconds: float, interval: float, pause: Pause | None = None) -> Iterator[float]:
+def polling(seconds: float, interval: float | Callable[[float], float], pause: Pause | None = None) -> Iterator[float]:
     """Yield the time waited: at once, and then after each pause, until a turn ends after `seconds`.
 
-    The ``else`` of the loop, or the code after it, handles the timeout.
+    `interval` may be a function of the time waited. The code after the loop handles the timeout.
     """
     started = time.monotonic()
     yield 0.0
-    while time.monotonic() - started < seconds:
-        (pause or time.sleep)(interval)
+    while (waited := time.monotonic() - started) < seconds:
+        (pause or time.sleep)(interval(waited) if callable(interval) else interval)
         yield time.monotonic() - started
 
 

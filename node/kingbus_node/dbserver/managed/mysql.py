@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from types import MappingProxyType
 from typing import Final
@@ -18,6 +17,7 @@ from kingbus_node.dbserver.facts.channels import (
 from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT, ManagedServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 0.05
 
@@ -46,12 +46,10 @@ class MysqlServer(ManagedServer):
             dialect.start_replica(PROBE_CHANNEL, "IO_THREAD"),
         )
         try:
-            deadline = time.monotonic() + RESPONSE_TIMEOUT
-            while time.monotonic() < deadline:
+            for _ in polling(RESPONSE_TIMEOUT, _POLL_INTERVAL):
                 for probe in read_channels(self._server, probe=True):
                     if probe.receiver_error.code:
                         return probe.receiver_error.code not in CONNECTION_ERRORS
-                time.sleep(_POLL_INTERVAL)
             return False
         finally:
             self.execute(None, dialect.stop_replica(PROBE_CHANNEL), dialect.delete_channel(PROBE_CHANNEL))
