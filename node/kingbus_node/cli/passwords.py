@@ -86,8 +86,8 @@ def rotate(
         raise click.UsageError("--password-file needs exactly one NAME")
     with needs_node_extra():
         from kingbus_node.cli.job import running_job
-        from kingbus_node.jobs.changes.passwords.changes import PasswordsRequest, rotate_passwords
-        from kingbus_node.jobs.changes.passwords.rotation import OldSecret
+        from kingbus_node.jobs.changes.passwords.changes import rotate_passwords
+        from kingbus_node.jobs.changes.passwords.rotation import OldSecret, PasswordsRequest
     old = OldSecret.LATER if keep_old else OldSecret.NOW if discard_old else OldSecret.WHEN_UNUSED
     with running_job(
         "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
@@ -147,7 +147,8 @@ def discard(
     _require_names(names, everything=everything)
     with needs_node_extra():
         from kingbus_node.cli.job import running_job
-        from kingbus_node.jobs.changes.passwords.changes import PasswordsRequest, discard_passwords
+        from kingbus_node.jobs.changes.passwords.changes import discard_passwords
+        from kingbus_node.jobs.changes.passwords.rotation import PasswordsRequest
     with running_job(
         "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
     ) as context:

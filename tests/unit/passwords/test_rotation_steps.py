@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.changes.passwords.inventory import find_secrets, select_secrets, shortest_name
 from kingbus_node.jobs.changes.passwords.nodes import KnownReaders
-from kingbus_node.jobs.changes.passwords.rotation import OldSecret, Rotation, RotationOptions
+from kingbus_node.jobs.changes.passwords.rotation import OldSecret, PasswordsRequest, Rotation
 from kingbus_node.jobs.cluster_files.files import ClusterFiles
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.tokens import TokenFile
 
 CONFIGURATION = """
@@ -53,7 +53,7 @@ class Nodes:
         assert file.read_text() in self.states[-1][1]
 
     def rotation(self, **options) -> Rotation:
-        return Rotation(self, RotationOptions(lambda: Login("root"), **options), Impatient())
+        return Rotation(JobContext(cluster=None, client=None, observer=Impatient()), PasswordsRequest(**options), self)
 
     def rotate(self, given: bytes | None = None, **options):
         return self.rotation(**options).rotate(select_secrets(find_secrets(self.files), ["token"]), given)
@@ -104,7 +104,7 @@ def test_users_of_a_directory_need_no_entry(directory: Path):
 
 def test_both_are_valid_before_and_after_the_switch(directory: Path):
     nodes = Nodes(directory)
-    assert nodes.rotate(b"new") == []
+    assert nodes.rotate(b"new") == {}
     assert nodes.states == [("old", {"old", "new"}), ("new", {"old", "new"}), ("new", {"new"})]
 
 
@@ -131,9 +131,9 @@ def test_kept_secret_is_valid_until_it_is_discarded(directory: Path):
     with pytest.raises(OperationError, match="kingbus passwords discard"):
         Nodes(directory).rotate()
     rotation = nodes.rotation()
-    rotation.discard([rotation.progress.find(kept.secret)])
+    rotation.discard([rotation.progress.find(kept)])
     assert nodes.states[-1] == ("new", {"new"})
-    assert rotation.progress.find(kept.secret) is None
+    assert rotation.progress.find(kept) is None
 
 
 def test_node_of_an_earlier_release_needs_force(directory: Path):
@@ -158,9 +158,9 @@ def test_old_password_stays_valid_while_a_node_does_not_list_its_readers(directo
     (kept,) = nodes.rotation().rotate(select_secrets(find_secrets(nodes.files), ["repl"]), None)
     before, rotation = contents(directory), nodes.rotation()
     with pytest.raises(OperationError) as refusal:
-        rotation.discard([rotation.progress.find(kept.secret)])
+        rotation.discard([rotation.progress.find(kept)])
     assert (refusal.value.reason, contents(directory)) == (Reason.IN_USE, before)
 
     rotation = nodes.rotation(force=True)
-    rotation.discard([rotation.progress.find(kept.secret)])
-    assert rotation.progress.find(kept.secret) is None
+    rotation.discard([rotation.progress.find(kept)])
+    assert rotation.progress.find(kept) is None

@@ -16,20 +16,8 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret, find_secrets, select_secrets, shortest_name
 from kingbus_node.jobs.changes.passwords.nodes import RunningNodes
-from kingbus_node.jobs.changes.passwords.rotation import OldSecret, Rotation, RotationOptions
+from kingbus_node.jobs.changes.passwords.rotation import PasswordsRequest, Rotation
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.util.addresses import Address
-
-
-@dataclass(frozen=True, slots=True)
-class PasswordsRequest:
-    """No `names` mean all secrets. Only a rotation takes `old` and `password_file`."""
-
-    names: Sequence[str]
-    replicas: Sequence[Address] = ()
-    force: bool = False
-    old: OldSecret = OldSecret.WHEN_UNUSED
-    password_file: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +40,7 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
         if files.config.source.failover.mode != "off" and any(one.names(OwnerKind.ADMIN) for one in wanted):
             nodes.warn_of_checks_with_token()
         given = None if request.password_file is None else _read_given(request.password_file, wanted)
-        kept = {one.secret: one.readers for one in rotation.rotate(wanted, given)}
+        kept = rotation.rotate(wanted, given)
         return [
             RotatedSecret(
                 shortest_name(one, secrets), str(one), [*map(files.shown, one.files)], one in kept, kept.get(one, ())
@@ -76,9 +64,8 @@ def _changing(context: JobContext, request: PasswordsRequest) -> Iterator[tuple[
     observer = context.observer
     with context.cluster.change(context.client, observer, require_all=not request.force) as deployment:
         nodes = RunningNodes(deployment, observer, force=request.force)
-        options = RotationOptions(lambda: context.login, request.replicas, request.old, request.force)
         try:
-            yield Rotation(nodes, options, observer), nodes
+            yield Rotation(context, request, nodes), nodes
         except OperationError as error:
             if error.reason is Reason.OTHER and isinstance(error.__cause__, ServerError):  # as in a failover
                 raise OperationError(f"{error}. Run the same command again to continue") from error

@@ -15,13 +15,13 @@ import secrets
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Final, NamedTuple
+from pathlib import Path
+from typing import Final
 
 from kingbus_node.api.replicas import Replica
 from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
@@ -34,6 +34,7 @@ from kingbus_node.jobs.changes.passwords.progress import ChangePhase, RotationPr
 from kingbus_node.jobs.changes.prepare.accounts import generate_password
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.prepare.sessions import naming
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.rotating import companions
 
@@ -50,20 +51,14 @@ class OldSecret(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class RotationOptions:
-    """`replicas`: further servers whose channels are to be changed. `force`: accept that logins may fail."""
+class PasswordsRequest:
+    """No `names` mean all secrets. Only a rotation takes `old` and `password_file`."""
 
-    read_login: Callable[[], Login]
-    replicas: Sequence[Address] = ()
+    names: Sequence[str] = ()
+    replicas: Sequence[Address] = ()  # further servers whose channels are to be changed
+    force: bool = False  # accept that logins may fail
     old: OldSecret = OldSecret.WHEN_UNUSED
-    force: bool = False
-
-
-class KeptSecret(NamedTuple):
-    """A secret whose old value stays valid, and the readers that may still use that."""
-
-    secret: Secret
-    readers: Sequence[Replica]
+    password_file: Path | None = None
 
 
 @dataclass(slots=True)
@@ -78,13 +73,14 @@ class _Replicas:
 class Rotation:
     """One run of a command. Methods raise OperationError, ConfigError, OSError, and what `nodes` raises."""
 
-    def __init__(self, nodes: RunningNodes, options: RotationOptions, observer: Observer) -> None:
-        self._nodes, self._options, self._observer = nodes, options, observer
-        self.progress = RotationProgress(nodes.files, dry_run=observer.dry_run)
-        self._warned: set[Address] = set()
+    def __init__(self, context: JobContext, request: PasswordsRequest, nodes: RunningNodes) -> None:
+        self._context, self._observer, self._request, self._nodes = context, context.observer, request, nodes
+        self.progress = RotationProgress(nodes.files, dry_run=context.dry_run)
 
-    def rotate(self, wanted: Sequence[Secret], given: bytes | None) -> list[KeptSecret]:
-        """Change the secrets, or continue with that. `given` is the new one, which otherwise is generated."""
+    def rotate(self, wanted: Sequence[Secret], given: bytes | None) -> dict[Secret, Sequence[Replica]]:
+        """Change the secrets, or continue with that. `given` is the new one, which otherwise is generated. Return those
+        whose old value stays valid, each with the readers that may still use it.
+        """
         found = {secret: self.progress.find(secret) for secret in wanted}
         for secret, change in found.items():
             if change is not None:
@@ -98,8 +94,9 @@ class Rotation:
             self._servers_accept(_in(changes, ChangePhase.ACCEPTING), servers)
         self._nodes_accept(_in(changes, ChangePhase.ACCEPTING))
         replicas = self._switch(_in(changes, ChangePhase.SWITCHING))
-        kept = [one for change in _in(changes, ChangePhase.SWITCHING) if (one := self._kept(change, replicas))]
-        waiting = [change for change in changes if change.secret in {one.secret for one in kept}]
+        switched = {one.secret: self._reason_to_keep(one, replicas) for one in _in(changes, ChangePhase.SWITCHING)}
+        kept = {secret: readers.known for secret, readers in switched.items() if readers is not None}
+        waiting = [change for change in changes if change.secret in kept]
         self._discard([change for change in changes if change not in waiting], replicas, waiting)
         return kept
 
@@ -114,14 +111,14 @@ class Rotation:
         replicas = self._with_channels(waiting, ClusterChannels.check)
         for change in waiting:
             readers, silent = self._other_readers(change, replicas)
-            if silent and not self._options.force:
+            if silent and not self._request.force:
                 raise OperationError(
                     f"{', '.join(silent)} did not say whether the old password is still in use. Nothing was changed. "
                     "Try again, or add --force",
                     Reason.IN_USE,
                 )
             outdated = [reader for reader in readers if reader.connected and reader.old_password]
-            if outdated and not self._options.force:
+            if outdated and not self._request.force:
                 raise OperationError(
                     f"the old password of {outdated[0].user} is still in use by {describe_readers(outdated)}. Give "
                     "them the new one, or name a replica with --replica. To disconnect them instead, add --force",
@@ -174,7 +171,7 @@ class Rotation:
                 f"{', '.join(single)} cannot accept two passwords, so logins can fail for some seconds while "
                 f"{change.secret} changes, and a client that this command cannot change fails until you do"
             )
-            if not self._options.force:
+            if not self._request.force:
                 raise OperationError(f"{problem}. To change it anyway, add --force", Reason.SETTINGS)
             self._observer.note(f"Warning: {problem}.")
 
@@ -220,16 +217,16 @@ class Rotation:
             self._nodes.apply()
         return self._with_channels(changes, ClusterChannels.change)
 
-    def _kept(self, change: SecretChange, replicas: _Replicas) -> KeptSecret | None:
-        """Decide whether the old secret stays valid. Of a user without known readers, the nodes know too little."""
-        users, policy = change.secret.names(OwnerKind.USER), self._options.old
+    def _reason_to_keep(self, change: SecretChange, replicas: _Replicas) -> KnownReaders | None:
+        """Return None if the old secret can be discarded. Of a user without known readers, too little is known."""
+        users, policy = change.secret.names(OwnerKind.USER), self._request.old
         if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
             return None
         readers, silent = self._other_readers(change, replicas)
         may_be_unused = policy is OldSecret.WHEN_UNUSED and not readers and replicas.users >= set(users)
         if may_be_unused and replicas.are_all and not silent:
             return None
-        return KeptSecret(change.secret, readers)
+        return KnownReaders(readers, silent)
 
     def _other_readers(self, change: SecretChange, replicas: _Replicas) -> KnownReaders:
         """Return the readers that log in with a secret, except for the `replicas`."""
@@ -256,7 +253,7 @@ class Rotation:
     def _disconnect(self, readers: KnownReaders) -> None:
         for reader in readers.known:
             # The nodes take a moment to report an old password, and a leaked one must not be missed.
-            if reader.connected and (reader.old_password or self._options.old is OldSecret.NOW):
+            if reader.connected and (reader.old_password or self._request.old is OldSecret.NOW):
                 name = describe_readers([reader])
                 self._observer.step(f"Disconnect {name}, which may have logged in with the old password")
                 self._nodes.disconnect(reader)
@@ -297,11 +294,9 @@ class Rotation:
             f"{address} does not respond. It gets the new passwords when it replicates again, but until then the nodes "
             "cannot log in there. If it does not start replicating by itself, change the passwords once more"
         )
-        if not self._options.force:
+        if not self._request.force:
             raise OperationError(f"{problem}. Start it or retire it, or to go on without it, add --force", Reason.LOGIN)
-        if address not in self._warned:
-            self._warned.add(address)
-            self._observer.note(f"Warning: {problem}.")
+        self._observer.note_once(f"Warning: {problem}.")
 
     def _with_channels(
         self, changes: Sequence[SecretChange], action: Callable[[ClusterChannels, bytes], None]
@@ -309,7 +304,7 @@ class Rotation:
         """Call `action` with each user's channels on each server, and its new password. An address that a reader has
         reported is never tried, because anyone with a leaked password could then collect the DBA's.
         """
-        replicas, named = _Replicas(), self._options.replicas
+        replicas, named = _Replicas(), self._request.replicas
         users = {user for change in changes for user in change.secret.names(OwnerKind.USER)}
         if not users:
             return replicas
@@ -331,7 +326,7 @@ class Rotation:
     def _log_in(self, address: Address, job: Job, *, may_be_away: bool) -> DbaSession | None:
         with naming(address), first_login():
             try:
-                return DbaSession(self._options.read_login(), address, self._observer, job=job)
+                return DbaSession(self._context.login, address, self._observer, job=job)
             except Disconnected:
                 if may_be_away:
                     return None
