@@ -48,11 +48,16 @@ def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell,
     reader.type(f"kingbus setup {host}\n. cluster/env\nkingbus config apply")
     assert "90d" in (etc / "kingbus.yaml").read_text()
     connect(3306, host=host, user="repl", password="changed").close()
-    assert files <= set(cluster.rglob("*"))
+    assert files - set(cluster.rglob("*")) == {cluster / host / "shared.yaml"}  # a link that nothing extends any more
 
-    shared.write_text(shared.read_text().replace("90d", "91d"))
+    # For the release, whole copies count, as after its `setup --copies`. It turns them into links again.
+    own = cluster / host / "kingbus.yaml"
+    own.write_text(own.read_text().replace("90d", "91d"))
     reader.type("PYTHONPATH=$(cat machines/*/release) kingbus config apply")
     assert "91d" in (etc / "kingbus.yaml").read_text()
+    shared.write_text(shared.read_text().replace("91d", "92d"))
+    reader.type("kingbus config apply")
+    assert ["92d" in path.read_text() for path in (own, etc / "kingbus.yaml")] == [True, True]
     assert starts(shell) == [1]
 
 
@@ -72,10 +77,11 @@ def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Sh
     assert "source:" in own.read_text()
     assert starts(shell) == [2]
 
-    assert "now has one copy" in reader.type("kingbus config apply\nkingbus config check --config cluster/kingbus.yaml")
+    reader.type("kingbus config apply\nkingbus config check --config cluster/kingbus.yaml\nkingbus config check")
     shared = cluster / "kingbus.yaml"
     settings = shared.read_text()
-    assert "# The auditors want 90 days\nstorage:" in settings
+    assert "90d" in settings
+    assert "# The auditors want 90 days\nstorage:" in own.read_text()
     assert (cluster / "repl.password").read_text() == "changed"
     (cluster / "repl.password").write_text("again")
     reader.type("cluster/update.sh")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import asdict
 from pathlib import Path
 
 import click
@@ -11,6 +12,7 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import directory_option
+from kingbus_node.cli.output import Format, Report, output_option, show
 from kingbus_node.cli.prepare import WORK_LEFT
 
 
@@ -19,13 +21,15 @@ from kingbus_node.cli.prepare import WORK_LEFT
 @directory_option
 @click.option("--start", is_flag=True, help="Also install and start nodes that are not running, as on a new machine.")
 @click.option("--overwrite", is_flag=True, help="Also replace files that were changed on a host. It keeps a copy.")
-@click.option("--keep-layout", is_flag=True, hidden=True)  # for the scripts of `kingbus setup`
+@click.option("--keep-layout", is_flag=True, hidden=True)  # marks a call from a script of `kingbus setup`
 @click.option("--dry-run", is_flag=True, help="Check the files, print what would change, and change nothing.")
+@output_option
 @with_client
 def apply_config(
     client: AdminClient,
     hosts: tuple[str, ...],
     directory: Path,
+    form: Format,
     *,
     start: bool,
     overwrite: bool,
@@ -40,13 +44,13 @@ def apply_config(
     them must restart, it says so and exits with 3.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import provisioning
-        from kingbus_node.jobs.cluster_files.apply.rollout import Rollout, RolloutOptions
-    options = RolloutOptions(hosts, start=start, overwrite=overwrite, keep_layout=keep_layout, edited=True)
-    with (
-        provisioning(directory, dry_run=dry_run) as observer,
-        Rollout.open(directory, client, observer, require_all=False, options=options) as rollout,
-    ):
-        left = rollout.apply()
-    if left:
+        from kingbus_node.cli.job import running_job
+        from kingbus_node.jobs.changes.apply import apply_files
+        from kingbus_node.jobs.cluster_files.apply.rollout import RolloutOptions
+    request = RolloutOptions(hosts, start=start, overwrite=overwrite, from_script=keep_layout, edited=True)
+    with running_job(directory, client=client, directory=directory, dry_run=dry_run, script=form == "table") as context:
+        result = apply_files(context, request)
+    if form != "table":
+        show(asdict(result), form, lambda _: Report())
+    if result.work_left:
         sys.exit(WORK_LEFT)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import functools
+import shlex
 import tempfile
+from collections.abc import Callable, Iterator
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,11 +14,12 @@ import click
 
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import DIR
-from kingbus_node.cli.output import printable
+from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.cli.prepare import DIRECTORY
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 if TYPE_CHECKING:
+    from kingbus_node.jobs.changes.setup import SetupResult
     from kingbus_node.jobs.cluster_files.setup.hosts import SharedSettings
 
 
@@ -47,12 +52,9 @@ if TYPE_CHECKING:
     help="The directory to write the files to, and in which `kingbus source prepare` has left its own.",
 )
 @click.option(
-    "--copies",
-    is_flag=True,
-    envvar="KINGBUS_SETUP_COPIES",
-    help="Give each host's directory a whole copy of the settings and files, without links, for tools that edit or "
-    "copy those directories (env KINGBUS_SETUP_COPIES).",
+    "--copies", is_flag=True, expose_value=False, help="Has no effect: each host's directory is always whole."
 )
+@output_option
 def setup(
     hosts: tuple[str, ...],
     source: str | None,
@@ -60,8 +62,7 @@ def setup(
     password_file: Path | None,
     port: int,
     directory: Path,
-    *,
-    copies: bool,
+    form: Format,
 ) -> None:
     """Write the configuration for a cluster on one or three hosts, and a script that installs and starts it.
 
@@ -74,134 +75,71 @@ def setup(
         from kingbus_node.config.loader import ConfigError
         from kingbus_node.dbserver.dba.errors import OperationError
         from kingbus_node.dbserver.errors import ServerError
-        from kingbus_node.jobs.cluster_files.conversion import consolidate, separate
-        from kingbus_node.jobs.cluster_files.files import (
-            CONFIGURATION,
-            REPLICAS_PASSWORD,
-            REPLICAS_USER,
-            ClusterFiles,
-            known_hosts,
-            locked,
-        )
-        from kingbus_node.jobs.cluster_files.setup import haproxy
-        from kingbus_node.jobs.cluster_files.setup import hosts as parts
-        from kingbus_node.jobs.cluster_files.setup.scripts import INSTALL_SCRIPT, Scripts
-    known = known_hosts(directory)
-    is_prepared = not known and (directory / CONFIGURATION).exists()
-    if is_prepared and (source or user or password_file):
+        from kingbus_node.jobs.changes.setup import SetupRequest, is_prepared, set_up_cluster
+        from kingbus_node.jobs.cluster_files.files import CONFIGURATION
+        from kingbus_node.jobs.cluster_files.setup.hosts import SetupError
+    if is_prepared(directory) and (source or user or password_file):
         raise click.UsageError(
             f"{directory / CONFIGURATION} already names the source and its account. Leave out --source, --user and "
             "--password-file, or choose another directory with --to"
         )
+    ask = functools.partial(click.prompt, err=form != "table")
     if not hosts:
-        answer = click.prompt("Hosts of the nodes (one or three), by names or addresses that all of them can reach")
+        answer = ask("Hosts of the nodes (one or three), by names or addresses that all of them can reach")
         hosts = tuple(answer.replace(",", " ").split())
-    reinstall = set(hosts) <= set(known)
-    if len(set(hosts)) < len(hosts) or (set(hosts) & set(known) and not reinstall):
-        more = f"; {directory} has files for {', '.join(known)}" if known else ""
-        raise click.ClickException(f"expected each host once{more}")
-    if not known and len(hosts) in (0, 2):
-        raise click.ClickException("expected one host or three: with two, the loss of either would stop the cluster")
+    ask_source = functools.partial(_prompt_for_source, ask, source, user, password_file, port)
     try:
-        if reinstall:
-            shared, local = parts.read_shared(ClusterFiles(directory)), []
-        elif known:
-            shared = parts.read_shared(files := ClusterFiles(directory))
-            local = parts.resolve_hosts(hosts, shared.port, known)
-            if shared.source_is_loopback and set(hosts) - set(local):
-                raise click.ClickException(
-                    "the source has a loopback address, which nodes on other machines cannot reach. Switch to an "
-                    "address that all can reach with `kingbus source switch HOST:PORT`, and put it into "
-                    f"{files.home / CONFIGURATION}"
-                )
-            parts.check_reachable([*known, *hosts])
-        else:
-            local = parts.resolve_hosts(hosts, port)
-            parts.check_reachable(hosts)
-            has_remote = bool(set(hosts) - set(local))
-            if is_prepared:
-                shared = _take_prepared(directory, port, has_remote=has_remote)
-            else:
-                shared = _prompt_for_source(source, user, password_file, port, has_remote=has_remote)
-        with locked(directory):
-            if not reinstall:
-                parts.write(directory, hosts, shared)
-            if copies:
-                separate(directory)
-            # A directory with whole copies keeps its layout, because scripts may edit each host's file.
-            elif not reinstall and (not known or ClusterFiles(directory).is_shared):
-                for note in consolidate(directory):
-                    click.echo(printable(note))
-            files = ClusterFiles(directory)
-            scripts = Scripts(files, known, hosts, shared)
-            commands = scripts.write()
-            if written := haproxy.write_configuration(files):
-                click.echo(printable(written))
-    except (
-        parts.SetupError,
-        OperationError,
-        ServerError,
-        CertificatesError,
-        ConfigError,
-        ValueError,
-        OSError,
-    ) as error:
+        result = set_up_cluster(SetupRequest(directory, hosts, port, ask_source))
+    except (SetupError, OperationError, ServerError, CertificatesError, ConfigError, ValueError, OSError) as error:
         raise click.ClickException(str(error)) from error
-
-    if reinstall:
-        shortcut = " After a change, `kingbus config apply` is enough." if files.is_shared else ""
-        click.echo(f"{directory} already has files for {', '.join(hosts)}.{shortcut}")
-        if (directory / INSTALL_SCRIPT).exists():
-            click.echo(f"If the cluster has never been started, run {directory / INSTALL_SCRIPT} instead.")
-    click.echo(f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs.")
-    password = files.home / REPLICAS_PASSWORD
-    click.echo(f"Replicas log in as {REPLICAS_USER}; the password is in {password}.")
-    if len(local) > 1 and len(local) == len(hosts):
-        click.echo(f"{', '.join(local)} are all this machine. To try the cluster here, run:\n\n{scripts.trial()}")
-        click.echo("The commands below are for one machine each.")
-    click.echo(f"Install Kingbus in /opt/kingbus on each host, then start the nodes:\n\n{commands}")
+    print_result(asdict(result), form, "\n".join(_describe(result)))
 
 
-def _take_prepared(directory: Path, port: int, *, has_remote: bool) -> SharedSettings:
-    """Return the settings from ``source prepare``, if they work. `has_remote`: some nodes are on other machines."""
-    from kingbus_node.jobs.changes.setup import take_prepared
-    from kingbus_node.jobs.cluster_files.setup import hosts as parts
+def _describe(result: SetupResult) -> Iterator[str]:
+    from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
 
-    version, shared = take_prepared(directory, port)
-    if shared.source_is_loopback and has_remote:
-        raise parts.SetupError(
-            f"{directory}/kingbus.yaml names a server by a loopback address, which other hosts cannot reach"
-        )
-    click.echo(printable(f"Kingbus can replicate from {shared.source.endpoints[0]}. It is {version}."))
-    return shared
+    directory, hosts = result.directory, ", ".join(result.hosts)
+    yield from map(printable, result.notes)
+    if not result.added:
+        yield f"{directory} already has files for {hosts}. After a change, `kingbus config apply` is enough."
+        if result.first_script:
+            yield f"If the cluster has never been started, run {result.first_script} instead."
+    yield f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs."
+    yield f"Replicas log in as {REPLICAS_USER}; the password is in {result.replicas_password_file}."
+    if result.trial:
+        yield f"{hosts} are all this machine. To try the cluster here, run:\n\n{result.trial}"
+        yield "The commands below are for one machine each."
+    yield "Install Kingbus in /opt/kingbus on each host, then start the nodes:\n"
+    yield f"{shlex.quote(result.script)}\n. {shlex.quote(result.environment)}"
 
 
 def _prompt_for_source(
-    source: str | None, user: str | None, password_file: Path | None, port: int, *, has_remote: bool
-) -> SharedSettings:
+    ask: Callable[..., str],
+    source: str | None,
+    user: str | None,
+    password_file: Path | None,
+    port: int,
+    has_remote: bool,
+) -> tuple[str, SharedSettings]:
     """Prompt for the missing source settings until they work. `has_remote`: some nodes are on other machines."""
     from kingbus_node.dbserver.errors import ServerError
     from kingbus_node.jobs.changes.setup import probe_source
-    from kingbus_node.jobs.cluster_files.setup import hosts as parts
+    from kingbus_node.jobs.cluster_files.setup.hosts import SetupError
 
     address, account = source, user
     for retries in (2, 1, 0):
         try:
-            address = source or click.prompt("Source, as HOST:PORT", default=address)
+            address = source or ask("Source, as HOST:PORT", default=address)
             endpoint = Address.parse(address, MYSQL_PORT)
             if endpoint.is_loopback and has_remote:
-                raise parts.SetupError(
-                    f"{endpoint} is a loopback address: expected an address that all nodes can reach"
-                )
-            account = user or click.prompt("Replication user", default=account)
+                raise SetupError(f"{endpoint} is a loopback address: expected an address that all nodes can reach")
+            account = user or ask("Replication user", default=account)
             with tempfile.TemporaryDirectory() as private:
                 file = password_file or Path(private) / "password"
                 if password_file is None:
-                    file.write_text(click.prompt("Password", hide_input=True), encoding="utf-8")
-                version, shared = probe_source(endpoint, account, file, port)
-            click.echo(printable(f"Kingbus can replicate from {endpoint}. It is {version}."))
-            return shared
-        except (parts.SetupError, ServerError, ValueError) as error:
+                    file.write_text(ask("Password", hide_input=True), encoding="utf-8")
+                return probe_source(endpoint, account, file, port)
+        except (SetupError, ServerError, ValueError) as error:
             if not retries or (source and user and password_file):
                 raise
             click.echo(printable(f"{error}\nTry again; Enter keeps the previous answer.", lines=True), err=True)

@@ -104,7 +104,7 @@ def read_settings(path: Path) -> object:
     if not isinstance(document, dict) or (file := _extended_file(path, document)) is None:
         return document
     if not os.path.exists(file):  # noqa: PTH110  # the method raises an error for a name that is too long
-        advice = "Correct its name, or copy that file too. `kingbus setup --copies` writes directories to be copied"
+        advice = "Correct its name, or copy that file too"
         raise ConfigError(str(path), [f"{EXTENDS}: cannot read {file}. {advice}"])
     base = read_document(file.resolve())  # so that an error names the file to edit
     if not isinstance(base, dict) or EXTENDS in base:

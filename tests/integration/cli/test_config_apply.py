@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
@@ -70,9 +71,22 @@ def test_one_edit_reaches_three_hosts_and_restarts_only_if_it_must(shell: Shell)
     output = apply(reader, "--start")  # the first node leads, so it must not be the first to restart
     assert re.findall(r"^(Start|Restart|Transfer) ", output, re.MULTILINE)[:2] == ["Start", "Restart"], output
     assert starts(shell) == [2, 2, 2]
-    warning, result = apply(reader, "--keep-layout --overwrite").splitlines()  # as update.sh runs it
-    assert warning.startswith("Warning: no file has changed")
-    assert result == f"The nodes have the files in {cluster}."
+
+    # A script for release ba3d801 edits the hosts' files, and runs update.sh.
+    reader.type("""
+for host in node-1.example node-2.example node-3.example; do
+  sed -i 's/level: debug/level: warning/' cluster/$host/kingbus.yaml
+  echo '- {user: old, password: script}' >> cluster/$host/users.yaml
+done
+kingbus setup node-1.example node-2.example node-3.example
+cluster/update.sh
+""")
+    for number, one in enumerate(etc, 1):
+        assert "level: warning" in (one / "kingbus/kingbus.yaml").read_text()
+        connect(3306, host=f"{shell.network}{number}", user="old", password="script").close()
+    shared.write_text(shared.read_text().replace("level: warning", "level: info"))
+    result = json.loads(apply(reader, "--dry-run -o json 2>/dev/null"))
+    assert [node["sent"] for node in result["nodes"]] == [["kingbus.yaml"]] * 3
 
 
 def test_node_that_reads_the_directory_needs_no_ssh(shell: Shell) -> None:

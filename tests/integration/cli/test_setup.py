@@ -5,6 +5,7 @@ Also runs the manual's configurations of Prometheus and of HAProxy, which lets a
 
 from __future__ import annotations
 
+import json
 import re
 import socket
 from dataclasses import replace
@@ -161,12 +162,13 @@ def test_setup_rejects_bad_input_and_extends_existing_cluster(pool: Pool, flavor
     assert yaml.safe_load(shared.read_text())["source"].get("public_key_file") == (
         "source.pem" if flavor is Flavor.MYSQL else None
     )
-    assert {path.readlink() for path in directory.glob("*/token")} == {Path("../token")}
+    assert {path.read_text() for path in directory.glob("*/token")} == {(directory / "token").read_text()}
     assert {path.stat().st_mode & 0o777 for path in directory.glob("*/**/*") if path.is_file()} == {0o600}
     assert (directory / ".gitignore").read_text() == "*\n"
     assert "secret" not in done.output + later.output
 
     assert setup(f"{network}2", more="--copies").exit_code == 0
-    assert setup(f"{network}4").exit_code == 0  # which keeps that layout
+    result = json.loads(setup(f"{network}4", more="-o json").stdout)
+    assert (result["hosts"], result["added"], result["script"]) == ([f"{network}4"], True, str(script))
     assert not any(path.is_symlink() for path in directory.rglob("*"))
     assert ["90d" in path.read_text() for path in directory.glob("*/kingbus.yaml")] == [True] * 4

@@ -2,22 +2,138 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.jobs.changes.prepare import check
 from kingbus_node.jobs.cluster_files.files import (
+    CONFIGURATION,
     PUBLIC_KEYS,
+    REPLICAS_PASSWORD,
     SOURCE_PASSWORD,
     ClusterFiles,
+    known_hosts,
+    locked,
     read_configuration,
     replicas_account,
 )
-from kingbus_node.jobs.cluster_files.setup.hosts import SetupError, SharedSettings, for_hosts, shared_sections
+from kingbus_node.jobs.cluster_files.setup import haproxy
+from kingbus_node.jobs.cluster_files.setup.hosts import (
+    SetupError,
+    SharedSettings,
+    check_reachable,
+    for_hosts,
+    read_shared,
+    resolve_hosts,
+    shared_sections,
+    write,
+)
+from kingbus_node.jobs.cluster_files.setup.scripts import INSTALL_SCRIPT, Scripts
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
+
+
+@dataclass(frozen=True, slots=True)
+class SetupRequest:
+    """`ask_source` is called if the directory names no source. It learns whether some hosts are other machines, and
+    returns the result of `probe_source`.
+    """
+
+    directory: Path
+    hosts: Sequence[str]
+    port: int
+    ask_source: Callable[[bool], tuple[str, SharedSettings]]
+
+
+@dataclass(frozen=True, slots=True)
+class SetupResult:
+    """`script` installs and starts the `hosts`. `trial` has the commands that run them all on this machine instead."""
+
+    directory: str
+    hosts: list[str]
+    added: bool
+    script: str
+    environment: str
+    first_script: str | None
+    replicas_password_file: str
+    trial: str | None
+    notes: list[str]
+
+
+def is_prepared(directory: Path) -> bool:
+    """Return whether a directory has the files of ``source prepare``, and no hosts yet."""
+    return not known_hosts(directory) and (directory / CONFIGURATION).exists()
+
+
+def set_up_cluster(request: SetupRequest) -> SetupResult:
+    """Write the files of the hosts that are new, and the scripts. Raises SetupError, OperationError, ServerError,
+    CertificatesError, ConfigError, ValueError and OSError.
+    """
+    directory, hosts, known = request.directory, request.hosts, known_hosts(request.directory)
+    is_adding = not set(hosts) <= set(known)
+    if len(set(hosts)) < len(hosts) or (is_adding and set(hosts) & set(known)):
+        more = f"; {directory} has files for {', '.join(known)}" if known else ""
+        raise SetupError(f"expected each host once{more}")
+    if not known and len(hosts) in (0, 2):
+        raise SetupError("expected one host or three: with two, the loss of either would stop the cluster")
+    notes, local = [], []
+    if known:
+        files = ClusterFiles(directory)
+        files.refuse_conflicts()
+        shared = read_shared(files)
+        if is_adding:
+            local = _check_further_hosts(files, hosts, shared)
+    else:
+        local = resolve_hosts(hosts, request.port)
+        check_reachable(hosts)
+        version, shared = _find_source(request, has_remote=len(local) < len(hosts))
+        notes.append(f"Kingbus can replicate from {shared.source.endpoints[0]}. It is {version}.")
+    with locked(directory):
+        if is_adding:
+            write(directory, hosts, shared)
+        files = ClusterFiles(directory)
+        files.write()
+        scripts = Scripts(files, known, hosts, shared)
+        scripts.write()
+        notes += (*files.notes, *filter(None, [haproxy.write_configuration(files)]))
+    return SetupResult(
+        directory=str(directory),
+        hosts=list(hosts),
+        added=is_adding,
+        script=str(scripts.script.absolute()),
+        environment=str(scripts.environment),
+        first_script=str(directory / INSTALL_SCRIPT) if (directory / INSTALL_SCRIPT).exists() else None,
+        replicas_password_file=str(files.home / REPLICAS_PASSWORD),
+        trial=scripts.trial() if len(local) == len(hosts) > 1 else None,
+        notes=notes,
+    )
+
+
+def _check_further_hosts(files: ClusterFiles, hosts: Sequence[str], shared: SharedSettings) -> list[str]:
+    """Return those of `hosts` that are this machine."""
+    local = resolve_hosts(hosts, shared.port, files.hosts)
+    if shared.source_is_loopback and len(local) < len(hosts):
+        raise SetupError(
+            "the source has a loopback address, which nodes on other machines cannot reach. Switch to an address that "
+            f"all can reach with `kingbus source switch HOST:PORT`, and put it into {files.home / CONFIGURATION}"
+        )
+    check_reachable([*files.hosts, *hosts])
+    return local
+
+
+def _find_source(request: SetupRequest, *, has_remote: bool) -> tuple[str, SharedSettings]:
+    if not is_prepared(request.directory):
+        return request.ask_source(has_remote)
+    version, shared = _take_prepared(request.directory, request.port)
+    if shared.source_is_loopback and has_remote:
+        raise SetupError(
+            f"{request.directory / CONFIGURATION} names a server by a loopback address, which other hosts cannot reach"
+        )
+    return version, shared
 
 
 def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, SharedSettings]:
@@ -44,7 +160,7 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
     return _describe(info), for_hosts(port, {"serve": {"server_id": serving}, "source": source}, written)
 
 
-def take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
+def _take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
     """Like `probe_source`, for the files that ``source prepare`` has written. Also raises ConfigError."""
     document, config = read_configuration(directory)
     with check.log_in(config.source.endpoints[0], config.source) as connection:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 import ssl
+import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from logging.handlers import BufferingHandler
@@ -15,10 +17,16 @@ from pathlib import Path
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport.tls import PeerTls
+from kingbus_node.config.loader import ConfigError, effective_settings, load
 from kingbus_node.config.schema import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
 from kingbus_node.dbserver.client.auth_plugins import pinned_keys
 from kingbus_node.dbserver.client.connection import read_password, read_user
 from kingbus_node.dbserver.errors import Refused
+from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, Document, write_private
+from kingbus_node.jobs.cluster_files.layout import settings_of
+from kingbus_node.jobs.cluster_files.merge import RECORD
+from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 from kingbus_node.serve import users
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.sql.privileges import ALL
@@ -30,11 +38,12 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 
 @dataclass(slots=True)
 class Findings:
-    """The result of `check_files`: problems, warnings, and the users of the users file (without their secrets)."""
+    """The result of a check: problems, warnings, the effective settings, and the users (without their secrets)."""
 
+    settings: dict[str, object]
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    users: list[dict[str, object]] = field(default_factory=list)
+    users: list[Document] = field(default_factory=list)
     filters: dict[str, TableFilter | None] = field(default_factory=dict)  # by user
 
     @contextlib.contextmanager
@@ -46,9 +55,63 @@ class Findings:
             self.problems.append(f"{about}: {error}" if about else str(error))
 
 
+def check_node_file(
+    path: Path, warn: Callable[[str], object], environment: Mapping[str, str] | None = None
+) -> Findings:
+    """Check a node's configuration and its files. Raises ConfigError with all problems."""
+    findings = check_files(load(path, environment, warn=warn))
+    for warning in findings.warnings:
+        warn(warning)
+    if findings.problems:
+        raise ConfigError(str(path), findings.problems)
+    return findings
+
+
+def warn_if_outdated(path: Path, warn: Callable[[str], object]) -> None:
+    """Warn if `path` is a host's copy in a cluster's directory, and lacks later edits of the shared files."""
+    home = path.absolute().parent
+    with contextlib.suppress(ConfigError, OSError):  # the files around it are not what is being checked
+        if (home / RECORD).exists() and ClusterFiles(home.parent).outdated(home.name):
+            warn(f"{home} lacks edits of the files in {home.parent}. It gets them with `kingbus config apply`")
+
+
+def check_directory(files: ClusterFiles, warn: Callable[[str], object]) -> Findings:
+    """Check what each host would get, and return the findings for the one that overrides least. Raises ConfigError,
+    OperationError and OSError.
+    """
+    if not files.hosts:
+        return check_node_file(files.directory / CONFIGURATION, warn)
+    files.refuse_conflicts()
+    findings = [
+        _check_host(files, host, warn) for host in sorted(files.hosts, key=lambda one: len(files.overrides(one)))
+    ]
+    return findings[0]
+
+
+def _check_host(files: ClusterFiles, host: str, warn: Callable[[str], object]) -> Findings:
+    """Check a private copy of a host's files, because its directory may still lack the edits of the shared ones."""
+    configuration = to_yaml(layout.nest(settings_of(to_yaml(files.document(host)))))
+    with tempfile.TemporaryDirectory() as copy:
+
+        def restore_paths(text: str) -> str:
+            return re.sub(rf"{re.escape(copy)}/([\w./-]*)", lambda name: str(files.file_of(host, Path(name[1]))), text)
+
+        for name, content in (files.contents(host) | {CONFIGURATION: configuration}).items():
+            write_private(Path(copy, name), content)
+        try:
+            findings = check_node_file(Path(copy, CONFIGURATION), lambda text: warn(restore_paths(text)), {})
+        except ConfigError as error:
+            raise ConfigError(f"the files for {host}", [*map(restore_paths, error.problems)]) from error
+        settings = layout.flatten(findings.settings).items()
+        findings.settings = layout.nest(
+            {key: restore_paths(one) if isinstance(one, str) else one for key, one in settings}
+        )
+        return findings
+
+
 def check_files(config: Config) -> Findings:
     """Load every file that `config` names, and return all problems rather than only the first."""
-    findings = Findings()
+    findings = Findings(effective_settings(config))
     _check_users(config.serve.users_file, reserved_users(config.source), findings)
     _check_source(config.source, findings)
     _check_tls(config, findings)

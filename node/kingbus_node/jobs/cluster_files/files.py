@@ -1,8 +1,7 @@
 """The files of a cluster: a node's configuration, the passwords and the servers' public keys.
 
 At first they are in the directory itself, where one node can run. ``kingbus setup`` adds a directory for each host, as
-`layout` describes. Earlier releases gave each host a copy of everything. Until `conversion` has merged those copies,
-they count, and a change goes into all of them.
+`layout` describes.
 """
 
 from __future__ import annotations
@@ -21,11 +20,12 @@ from typing import Any, Final
 
 from cryptography.hazmat.primitives import serialization
 
-from kingbus_node.config.loader import EXTENDS, ConfigError, extended, parse, read_document, read_settings
+from kingbus_node.config.loader import ConfigError, parse, read_settings
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.dbserver.client.auth_plugins import parse_keys
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.merge import RECORD, Merge
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.util.files import whole_file
@@ -42,9 +42,7 @@ HAPROXY: Final = "haproxy.cfg"
 MANIFESTS: Final = "kubernetes"
 REPLICAS_USER: Final = "repl"
 REPLICAS_PASSWORD: Final = f"{REPLICAS_USER}.password"
-TRIAL_DATA: Final = "data"
-"""The data directory, beside its configuration, of a node that is tried without being installed."""
-RESERVED: Final = (CONFIGURATION, TRIAL_DATA, MANIFESTS, HAPROXY, layout.CERTIFICATES, "env", "replaced")
+_RESERVED: Final = (CONFIGURATION, MANIFESTS, HAPROXY, layout.TRIAL_DATA, layout.CERTIFICATES, "env")
 """Names in the cluster's directory that are not shared files."""
 
 Document = dict[str, Any]
@@ -125,11 +123,14 @@ def locked(directory: Path) -> Iterator[None]:
 class ClusterFiles:
     """A cluster's directory, and the changes to it, which wait for `write`. Methods raise ConfigError and OSError.
 
+    It shows the files as they are once the edits in the directory are merged, which `write` also stores.
     A file's `path` is one from `config`, or is relative to the configuration.
     """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.notes: list[str] = []
+        """Sentences on the files that `write` has put aside."""
         self.reread()
 
     def reread(self) -> None:
@@ -138,18 +139,25 @@ class ClusterFiles:
         self.hosts = known_hosts(directory)
         self.changes: dict[Path, bytes] = {}
         self.deleted: set[Path] = set()
-        self._documents = {directory / host: _read_valid(directory / host) for host in self.hosts}
-        self.is_shared = not self.hosts or any(map(self.extends, self.hosts))
-        """Whether the files in the directory itself count."""
-        if self.hosts and self.is_shared:  # valid as a part of the hosts' configurations
-            self._documents[directory] = _read_mapping(directory / CONFIGURATION)
-        elif self.is_shared and (directory / CONFIGURATION).exists():
-            self._documents[directory] = _read_valid(directory)
+        self._merge = merge = self._read_merge()
+        self._documents: dict[Path, Document] = {}
+        if merge is not None:
+            self._documents[directory] = layout.nest(shared := merge.settings.shared)
+            self._documents |= {directory / host: layout.nest(merge.settings.of(host, shared)) for host in self.hosts}
+        elif (directory / CONFIGURATION).exists():
+            self._documents[directory] = read_configuration(directory)[0]
         self._stored = copy.deepcopy(self._documents)
         self.home = directory
         """The directory whose files stand for those of all nodes."""
-        if self.hosts and (not self.is_shared or all(map(self.overrides, self.hosts))):
-            self.home = directory / self.hosts[0]
+        if merge is not None and (merge.settings.taken or merge.files.taken or all(map(self.overrides, self.hosts))):
+            self.home = directory / min(self.hosts, key=lambda host: len(self.overrides(host)))
+
+    def _read_merge(self) -> Merge | None:
+        return Merge(self.directory / CONFIGURATION, self.hosts, _RESERVED) if self.hosts else None
+
+    def refuse_conflicts(self) -> None:
+        """Raise OperationError if a setting or a file was edited both in the directory and in a host's copy."""
+        _refuse_conflicts(self._merge)
 
     @property
     def exists(self) -> bool:
@@ -158,7 +166,7 @@ class ClusterFiles:
     @property
     def config(self) -> Config:
         """The configuration with the changes so far. Its paths are absolute."""
-        return parse(self._effective(self.home), self.home.absolute(), {}, where=str(self.home / CONFIGURATION))
+        return parse(self._documents[self.home], self.home.absolute(), {}, where=str(self.home / CONFIGURATION))
 
     def create(self, document: Document) -> None:
         self._documents[self.home] = document
@@ -170,46 +178,39 @@ class ClusterFiles:
 
     def change_configuration(self, edit: Callable[[Document], None]) -> None:
         """Edit the configuration of every node. `edit` gets each of them, and the shared one."""
-        self._documents = self._edited(edit)
+        self._documents = copy.deepcopy(self._documents)
+        for document in self._documents.values():
+            edit(document)
         for home in self._documents:
             self.changes.pop(home / CONFIGURATION, None)
         self.changes |= self._texts(self._documents)
 
-    def _edited(self, edit: Callable[[Document], None]) -> dict[Path, Document]:
-        documents = {home: copy.deepcopy(self._effective(home)) for home in self._documents}
-        for document in documents.values():
-            edit(document)
-        for home, own in self._documents.items():
-            if home != self.directory and EXTENDS in own:
-                shared, settings = documents[self.directory], layout.flatten(documents[home])
-                follows = layout.flatten(extended(shared, own)) == settings
-                documents[home] = own if follows else layout.own_document(settings, layout.flatten(shared))
-        return documents
-
     def _texts(self, documents: Mapping[Path, Document]) -> dict[Path, bytes]:
-        """Return the content of each configuration that differs from the stored one."""
-        paths = {home / CONFIGURATION: new for home, new in documents.items() if new != self._stored.get(home)}
-        return {
-            path: edited_yaml(path.read_bytes(), new) if path.parent in self._stored else to_yaml(new)
-            for path, new in paths.items()
-        }
-
-    def _effective(self, home: Path) -> Document:
-        own = self._documents[home]
-        return extended(self._documents[self.directory], own) if home != self.directory and EXTENDS in own else own
+        """Return the content of each configuration that has changed, unless it will follow the shared one."""
+        top, texts = self.directory, {}
+        for home, new in documents.items():
+            host, path = "" if home == top else home.name, home / CONFIGURATION
+            if self._merge is not None and host:
+                if layout.flatten(new) != self._merge.settings.of(host, layout.flatten(documents[top])):
+                    texts[path] = self._merge.text(host, new)
+            elif home not in self._stored:
+                texts[path] = to_yaml(new)
+            elif new != self._stored[home]:
+                texts[path] = self._merge.text("", new) if self._merge else edited_yaml(path.read_bytes(), new)
+        return texts
 
     def shown(self, path: Path) -> Path:
         """Return a file's path as the user would type it."""
-        return self._locate(self.home, self._relative(path))
+        return self._on_disk(self.home, self._relative(path))
 
     def read(self, path: Path) -> bytes | None:
         """Return what a file will hold, or None if it will not exist."""
-        return self._content(self.shown(path))
+        return self._content(self._locate(self.home, self._relative(path)))
 
     def change(self, path: Path, edit: Callable[[bytes | None], bytes | None]) -> None:
-        """Replace the content of each copy of a file. None stands for a file that does not exist."""
+        """Edit a shared file, and each host's own one. None stands for a file that does not exist."""
         name = self._relative(path)
-        homes = [*([self.directory] if self.is_shared else []), *(self.directory / host for host in self.hosts)]
+        homes = [self.directory / host for host in ("", *self.hosts)]
         for file in dict.fromkeys(self._locate(home, name) for home in homes):
             if (new := edit(old := self._content(file))) == old:
                 continue
@@ -231,7 +232,7 @@ class ClusterFiles:
         self.change(path, lambda _: None)
 
     def change_yaml(self, path: Path, edit: Callable[[Any], None]) -> None:
-        """Edit the value of each copy of a YAML file in place. An empty or missing file is an empty list."""
+        """Edit the value of a YAML file in place, as `change` does. An empty or missing file is an empty list."""
 
         def edit_text(old: bytes | None) -> bytes | None:
             try:
@@ -262,20 +263,32 @@ class ClusterFiles:
 
     def _locate(self, home: Path, name: Path | str) -> Path:
         """Return the file that a node with the directory `home` gets under this name: its own, or the shared one."""
-        own, shared = home / name, self.directory / name
-        return shared if self.is_shared and (not own.exists() or layout.is_link_to(own, shared)) else own
+        is_own = self._merge is not None and home != self.directory and str(name) in self._merge.files.own[home.name]
+        return (home if is_own else self.directory) / name
+
+    def _on_disk(self, home: Path, name: Path) -> Path:
+        """Like `_locate`, but return a host's copy while the shared file lacks its edit."""
+        file = self._locate(home, name)
+        holder = self._merge and file == self.directory / name and self._merge.files.taken.get(str(name))
+        return self.directory / holder / name if holder else file
 
     def _content(self, file: Path) -> bytes | None:
-        return self.changes.get(file, file.read_bytes() if file not in self.deleted and file.is_file() else None)
+        if file in self.changes or file in self.deleted:
+            return self.changes.get(file)
+        if self._merge is not None and file.is_relative_to(self.directory):
+            return self._merge.content("", str(file.relative_to(self.directory)))
+        return file.read_bytes() if file.is_file() else None
 
     # One host's view, with the changes so far. The host "" is a node that reads the directory itself.
 
-    def extends(self, host: str) -> bool:
-        return EXTENDS in self._documents[self.directory / host]
-
     def document(self, host: str) -> Document:
         """Return all of a host's settings, as they are written."""
-        return self._effective(self.directory / host)
+        return self._documents[self.directory / host]
+
+    def text(self, host: str) -> bytes:
+        """Return a host's `document` with the comments and the style of its file."""
+        assert self._merge is not None
+        return self._merge.text(host, self.document(host))
 
     def config_of(self, host: str) -> Config:
         """Return a host's configuration, with the paths that it has there."""
@@ -283,34 +296,39 @@ class ClusterFiles:
 
     def file_of(self, host: str, path: Path) -> Path:
         """Return where the directory has a file of `config_of`."""
-        return self._locate(self.directory / host, self._relative(path))
+        return self._on_disk(self.directory / host, self._relative(path))
 
     def own_files(self, host: str) -> list[str]:
-        """Return the names of the files in a host's directory that are not links to shared ones."""
+        """Return the names of the files in which a host does not follow the shared ones."""
+        return sorted(self._merge.files.own[host]) if self._merge else []
+
+    def outdated(self, host: str) -> bool:
+        """Return whether a host's directory lacks edits of the shared files, until the next `write`."""
+        writes = self._merge.writes() if self._merge else ()
         home = self.directory / host
-        names = layout.list_files(home, (CONFIGURATION, TRIAL_DATA, layout.SHARED, layout.PRIVATE))
-        return sorted(name for name in names if self._locate(home, name) == home / name)
+        return any(path.is_relative_to(home) and path != home / RECORD for path, _ in writes)
+
+    def own_certificates(self) -> Collection[str]:
+        """Return the names of the certificates and keys of which each of several hosts has its own."""
+        return self._merge.own_certificates() if self._merge else ()
 
     def overrides(self, host: str) -> list[str]:
         """Return the shared settings and files in whose place a host has its own."""
         shared, own = layout.flatten(self._documents[self.directory]), layout.flatten(self.document(host))
         keys = [key for key in layout.differing_keys(shared, own) if not layout.is_own(key)]
-        return keys + [name for name in self.own_files(host) if (self.directory / name).is_file()]
+        return keys + [name for name in self.own_files(host) if self._content(self.directory / name) is not None]
 
     def named(self, host: str) -> list[str]:
         """Return the names of the files that a host's node needs, and that the directory has."""
         home = self.directory / host
-
-        def read(name: str) -> bytes | None:
-            return self._content(self._locate(home, name))
-
-        def list_names(name: str) -> Collection[str]:
-            places = (home / name, self.directory / name)
-            found = (*(path for place in places for path in place.glob("*")), *self.changes)
-            return {path.name for path in found if path.parent in places and path.suffix != ".tmp"}
-
-        unit = () if read(layout.UNIT) is None else (layout.UNIT,)
-        return sorted({*layout.named_files(self.config_of(host), read, list_names), *unit})
+        return sorted(
+            layout.named_files(
+                self.config_of(host),
+                (home, self.directory),
+                lambda name: self._content(self._locate(home, name)),
+                self.changes,
+            )
+        )
 
     def contents(self, host: str) -> dict[str, bytes]:
         """Return the files for a host by name, except its configuration. It also gets own files that nothing names."""
@@ -319,13 +337,9 @@ class ClusterFiles:
         return {name: content for name, content in found.items() if content is not None}
 
     def write(self) -> None:
-        """Write the changes, each file after those that it names, and then delete files."""
-        self._write(self.changes)
-        for file in self.deleted:
-            file.unlink(missing_ok=True)
-            fsync_directory(file.parent)
+        """Write the changes, each file after those that it names, and then delete files. Raises OperationError."""
+        self._write(self.changes, self.deleted)
         self.reread()
-        self.link_hosts()
 
     def write_without_failover(self) -> None:
         """Write the changes, except for those that tell the nodes about failover, also on Kubernetes."""
@@ -340,47 +354,60 @@ class ClusterFiles:
             {path: content for path, content in files.items() if path.parent.name != MANIFESTS} | self._texts(held)
         )
 
-    def _write(self, changes: Mapping[Path, bytes]) -> None:
+    def _write(self, changes: Mapping[Path, bytes], deleted: Collection[Path] = ()) -> None:
         create_private_directory(self.directory)
+        _refuse_conflicts(merge := self._read_merge())
+        self._store(merge)  # first, so that the changes cannot be taken for the other half of a conflict
         lists = (CONFIGURATION, self.config.serve.users_file.name, USERS) if self.exists else (CONFIGURATION,)
-        for path in (path for path in changes if path.name not in lists):
+        for path in sorted(changes, key=lambda path: (path.name in lists, path.name == CONFIGURATION)):
             write_private(path, changes[path])
-        self.link_hosts(prune=False)  # nodes may read the hosts' directories
-        for path in sorted((path for path in changes if path.name in lists), key=lambda one: one.name == CONFIGURATION):
-            write_private(path, changes[path])
+        for path in deleted:
+            _delete(path)
+        if changes or deleted:
+            self._store(self._read_merge())
 
-    def link_hosts(self, *, prune: bool = True) -> None:
-        """Give each host's directory a link to each shared file that it needs, and with `prune` to no other."""
-        for host in self.hosts if self.is_shared else ():
-            home, names = self.directory / host, self.named(host)
-            for name in names:
-                if not os.path.lexists(home / name):
-                    layout.set_link(home / name, self.directory / name)
-            tops = [path for path in home.iterdir() if prune and path.name != TRIAL_DATA]
-            for path in [path for top in tops for path in (top, *(top.rglob("*") if top.is_dir() else ()))]:
-                name = str(path.relative_to(home))
-                if name not in names and layout.is_link_to(path, self.directory / name):
-                    path.unlink()
+    def _store(self, merge: Merge | None) -> None:
+        if merge is None:
+            return
+        for path, kept in merge.replaced():
+            write_private(kept, path.read_bytes())
+            keys = f" in {', '.join(merge.settings.lost)}" if path.name == CONFIGURATION and merge.settings.lost else ""
+            self.notes.append(f"{path} differed{keys} from the hosts' copies, which count. It is now {kept}.")
+        for path, content in merge.writes():
+            if content is None:
+                _delete(path)
+            else:
+                write_private(path, content)
+        for host in self.hosts:
+            for name in layout.inside(filter(None, [self.config_of(host).admin.token_file])):
+                _join(self.directory / name, self.directory / host / name)
 
 
-def _read_mapping(path: Path) -> Document:
-    document = read_document(path)
-    return document if isinstance(document, dict) else {}
+def _refuse_conflicts(merge: Merge | None) -> None:
+    if merge is not None and (conflicts := merge.conflicts()):
+        raise OperationError(
+            "\n".join(conflicts) + "\nNothing was changed. Make the two equal, or undo one of the edits, and run this "
+            "again. To give a host a value of its own, edit its copy afterwards"
+        )
 
 
-def _read_valid(home: Path) -> Document:
-    """Return a directory's configuration without what it extends. Raises ConfigError if the whole is invalid."""
-    path, document = home / CONFIGURATION, _read_mapping(home / CONFIGURATION)
-    try:
-        read_configuration(home)
-    except ConfigError as error:
-        own = tuple(layout.flatten(document))
-        if EXTENDS not in document or error.where != str(path) or any(one.startswith(own) for one in error.problems):
-            raise
-        raise ConfigError(str(home.parent / CONFIGURATION), error.problems) from error  # the file to correct
-    if EXTENDS in document and (home / str(document[EXTENDS])).resolve() != (home.parent / CONFIGURATION).resolve():
-        raise ConfigError(str(path), [f"{EXTENDS}: expected {layout.SHARED}, as a symbolic link to ../{CONFIGURATION}"])
-    return document
+def _delete(path: Path) -> None:
+    if os.path.lexists(path):
+        path.unlink()
+        fsync_directory(path.parent)
+
+
+def _join(token: Path, host_token: Path) -> None:
+    """Make two equal tokens one file, if the file system can. The CLI reads the shared one, and must stay able to log
+    in when a script overwrites the hosts' and copies them to the nodes itself.
+    """
+    with contextlib.suppress(OSError):
+        is_plain = not token.is_symlink() and not host_token.is_symlink()
+        if is_plain and not token.samefile(host_token) and token.read_bytes() == host_token.read_bytes():
+            new = host_token.with_name(f".{host_token.name}.link.tmp")
+            new.unlink(missing_ok=True)
+            new.hardlink_to(token)
+            new.replace(host_token)
 
 
 @dataclass(frozen=True, slots=True)

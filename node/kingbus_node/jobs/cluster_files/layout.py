@@ -1,8 +1,7 @@
 """The split of a cluster's settings and files into those that all hosts share and each host's own.
 
-``cluster/`` has the one copy of everything shared. ``cluster/HOST/`` has the host's certificates, a symbolic link to
-each shared file that it needs, and a configuration that ``extends`` the shared one. A regular file there is the host's
-own, and takes the place of the shared one.
+``cluster/`` has everything shared. ``cluster/HOST/`` has all that the host needs, so that it can be copied alone: its
+certificates, a whole configuration, and a copy of each shared file. `merge` keeps the two in step.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from kingbus_node.config.loader import EXTENDS, leaves
+from kingbus_node.config.loader import leaves
 from kingbus_node.config.schema import Config
 from kingbus_node.util.rotating import companions
 from kingbus_node.util.text_files import decode_text
@@ -21,13 +20,13 @@ from kingbus_node.util.yaml_text import YamlError, parse_yaml
 
 INSTALLED: Final = Path("/etc/kingbus")
 """The directory of a node's files on its host."""
-SHARED: Final = "shared.yaml"
-"""The link, in a host's directory, to the shared configuration."""
 PEER: Final = "peer"
 PRIVATE: Final = ".apply"
 """The subdirectory of a host's directory in which ``kingbus config apply`` keeps its own files."""
 CERTIFICATES: Final = "certs"
 UNIT: Final = "kingbus.service"
+TRIAL_DATA: Final = "data"
+"""The data directory, beside its configuration, of a node that is tried without being installed."""
 TRIAL_SETTINGS: Final = {"node.name": "node-1", "node.data_dir": "data", "serve.listen": "127.0.0.1:3308"}
 """The own settings of the node that can be tried with the shared configuration."""
 
@@ -48,14 +47,16 @@ def flatten(document: Mapping[str, object], prefix: str = "") -> Settings:
 
 
 def nest(settings: Mapping[str, object]) -> dict[str, Any]:
-    """Return the document that `flatten` turns into `settings`."""
+    """Return the document that `flatten` turns into `settings`. A section's keys replace a value in its place."""
     document: dict[str, Any] = {}
     for dotted, value in settings.items():
         *sections, key = dotted.split(".")
         section = document
         for name in sections:
-            section = section.setdefault(name, {})
-        section[key] = value
+            if not isinstance(section.get(name), dict):
+                section[name] = {}
+            section = section[name]
+        section.setdefault(key, value)
     return document
 
 
@@ -68,30 +69,28 @@ def is_own(key: str) -> bool:
     return any(f"{key}.".startswith(f"{own}.") for own in _OWN)
 
 
-def own_document(settings: Settings, shared: Settings) -> dict[str, Any]:
-    """Return a host's configuration that extends `shared` to `settings`."""
-    differing = differing_keys(settings, shared)
-    own = nest({key: value for key, value in settings.items() if is_own(key) or key in differing})
-    return {EXTENDS: SHARED} | {section: own[section] for section in Config.model_fields if section in own}
-
-
 def named_files(
-    config: Config, read: Callable[[str], bytes | None], list_names: Callable[[str], Collection[str]]
+    config: Config, homes: Iterable[Path], read: Callable[[str], bytes | None], new: Iterable[Path] = ()
 ) -> set[str]:
-    """Return the existing files under `INSTALLED` that `config` names, itself or through its users.
+    """Return the existing files under `INSTALLED` that a node needs: its unit, and those that `config` names, itself or
+    through its users.
 
-    All names are relative to that directory. `read` returns a file's content, and `list_names` a directory's files.
+    All names are relative to that directory. `read` returns a file's content. A directory of users has the files that
+    it has in any of `homes`, or will have with the `new` ones.
     """
     paths = [value for keys, value in leaves(config) if isinstance(value, Path) and keys != ("node", "data_dir")]
     users = config.serve.users_file
-    if inside := [users / file for name in _inside([users]) for file in list_names(name)]:
-        paths, users = [*paths, *inside], users / "users.yaml"
-    paths += [users.parent / file for name in _inside([users]) for file in _password_files(read(name) or b"")]
+    places = [home / name for home in homes for name in inside([users])]
+    found = (*(path for place in places for path in place.glob("*")), *new)
+    if listed := [users / path.name for path in found if path.parent in places and path.suffix != ".tmp"]:
+        paths, users = [*paths, *listed], users / "users.yaml"
+    paths += [users.parent / file for name in inside([users]) for file in _password_files(read(name) or b"")]
     paths += [companion for path in paths if path.name for companion in companions(path)]
-    return {name for name in _inside(paths) if read(name) is not None}
+    return {name for name in (*inside(paths), UNIT) if read(name) is not None}
 
 
-def _inside(paths: Iterable[Path]) -> set[str]:
+def inside(paths: Iterable[Path]) -> set[str]:
+    """Return the names of those paths that are under `INSTALLED`."""
     normal = (Path(os.path.normpath(path)) for path in paths if "\0" not in str(path))
     return {str(path.relative_to(INSTALLED)) for path in normal if INSTALLED in path.parents}
 
@@ -107,21 +106,23 @@ def _password_files(content: bytes) -> Iterator[str]:
 
 
 def list_files(home: Path, skipped: Collection[str]) -> set[str]:
-    """Return the files under `home`, relative to it, except in its files and directories `skipped`."""
+    """Return the files and links under `home`, relative to it, except in its files and directories `skipped`."""
     tops = (path for path in home.glob("*") if path.name not in skipped)
     paths = (path for top in tops for path in (top, *(top.rglob("*") if top.is_dir() else ())))
-    return {str(path.relative_to(home)) for path in paths if path.is_file() and path.suffix != ".tmp"}
+    return {str(path.relative_to(home)) for path in paths if not path.is_dir() and path.suffix != ".tmp"}
 
 
 def is_link_to(link: Path, target: Path) -> bool:
-    """Return whether `link` is what `set_link` makes. `target` need not exist."""
+    """Return whether `link` is a relative link to `target`, as release 40b5b9f made them. `target` need not exist."""
     return link.is_symlink() and str(link.readlink()) == os.path.relpath(target, link.parent)
 
 
-def set_link(link: Path, target: Path) -> None:
-    """Replace a file atomically with a relative link, which survives a move of the cluster's directory."""
-    link.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    new = link.with_name(f".{link.name}.tmp")
-    new.unlink(missing_ok=True)
-    new.symlink_to(os.path.relpath(target, link.parent))
-    new.replace(link)
+def settings_of(text: bytes) -> Settings:
+    """Return the settings in an installed configuration, with relative file names. One that is no YAML has none."""
+    try:
+        document = parse_yaml(decode_text(text)).value
+    except YamlError:
+        return {}
+    settings = flatten(document) if isinstance(document, dict) else {}
+    prefix = f"{INSTALLED}/"
+    return {key: value.removeprefix(prefix) if isinstance(value, str) else value for key, value in settings.items()}

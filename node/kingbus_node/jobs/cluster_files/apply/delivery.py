@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from kingbus_node.cluster.transport.certificates import KEY
@@ -16,10 +15,10 @@ from kingbus_node.jobs.cluster_files.apply.difference import (
     appended_versions,
     compare,
     digest,
-    settings_of,
 )
 from kingbus_node.jobs.cluster_files.apply.machine import Inspection, InstalledFile, Machine
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles
+from kingbus_node.jobs.cluster_files.layout import settings_of
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 
 _HEADER: Final = b"# Installed by `kingbus config apply`. Make changes in the cluster's directory, not here.\n"
@@ -61,7 +60,7 @@ class Delivery:
             modified = found[CONFIGURATION].modified
             found[CONFIGURATION] = InstalledFile(digest(CONFIGURATION, self.found.configuration), modified)
         wanted = {
-            name: InstalledFile(digest(name, data), self._modified(name)) for name, data in self._contents.items()
+            name: InstalledFile(digest(name, data), self._modified(name, data)) for name, data in self._contents.items()
         }
         for name, known in self.record.digests.items():
             there = found[name].digest if name in found else None
@@ -73,11 +72,11 @@ class Delivery:
             difference.unknown = []
         self.record.digests |= {name: [file.digest] for name, file in wanted.items() if name not in difference.send}
 
-    def _modified(self, name: str) -> float:
-        paths = [self._files.file_of(self._host, Path(name))]
-        if name == CONFIGURATION and self._files.extends(self._host):
-            paths.append(self._files.directory / CONFIGURATION)
-        return max(time.time() if path in self._files.changes else path.stat().st_mtime for path in paths)
+    def _modified(self, name: str, content: bytes) -> float:
+        """Return when the host's directory got this content: now, if it is still to be written there."""
+        path = self._home / name
+        is_stored = path.is_file() and digest(name, path.read_bytes()) == digest(name, content)
+        return path.stat().st_mtime if is_stored else time.time()
 
     def _refuse_foreign_keys(self) -> None:
         """Refuse to send the CA's key or another host's, under whatever name."""

@@ -13,9 +13,8 @@ from typing import Self
 from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.apply.machine import InstalledFile
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, write_private
+from kingbus_node.jobs.cluster_files.layout import settings_of
 from kingbus_node.source.settings import KEYS
-from kingbus_node.util.text_files import decode_text
-from kingbus_node.util.yaml_text import YamlError, parse_yaml
 
 
 @dataclass(slots=True)
@@ -93,17 +92,6 @@ def appended_versions(content: bytes, known: Collection[str]) -> list[str]:
         if versions or so_far.hexdigest() in known:
             versions.append(so_far.hexdigest())
     return versions
-
-
-def settings_of(text: bytes) -> layout.Settings:
-    """Return the settings in an installed configuration, with relative file names. One that is no YAML has none."""
-    try:
-        document = parse_yaml(decode_text(text)).value
-    except YamlError:
-        return {}
-    settings = layout.flatten(document) if isinstance(document, dict) else {}
-    prefix = f"{layout.INSTALLED}/"
-    return {key: value.removeprefix(prefix) if isinstance(value, str) else value for key, value in settings.items()}
 
 
 def digest(name: str, content: bytes) -> str:

@@ -72,7 +72,7 @@ def _leading(running: Sequence[DirectoryNode]) -> DirectoryNode | None:
 
 
 def _overridden_by_hosts(files: ClusterFiles) -> Iterator[str]:
-    for host in files.hosts if files.is_shared else ():
+    for host in files.hosts:
         shared, own = layout.flatten(files.document("")), layout.flatten(files.document(host))
         edited = [
             key

@@ -16,7 +16,6 @@ from typing import Final, Self
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError, RefusedError
 from kingbus_node.config.live import needs_restart
-from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files import kubernetes, layout
@@ -31,9 +30,8 @@ from kingbus_node.jobs.cluster_files.apply.nodes import (
     nodes_without_hosts,
 )
 from kingbus_node.jobs.cluster_files.apply.restarts import RollingRestart
-from kingbus_node.jobs.cluster_files.check import check_files
-from kingbus_node.jobs.cluster_files.conversion import consolidate
-from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, TRIAL_DATA, ClusterFiles, locked
+from kingbus_node.jobs.cluster_files.check import check_node_file
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, ClusterFiles, locked
 from kingbus_node.jobs.cluster_files.setup import haproxy, scripts
 from kingbus_node.jobs.cluster_files.setup.hosts import is_this_machine
 from kingbus_node.util.addresses import Address
@@ -47,12 +45,14 @@ _OLD_NODE_DELAY: Final = 2.0  # a node that cannot be told to reload checks its 
 
 @dataclass(frozen=True, slots=True)
 class RolloutOptions:
-    """The options of ``kingbus config apply``. `edited`: a person has changed the files, not the command."""
+    """The options of ``kingbus config apply``. `edited`: a person has changed the files, not the command.
+    `from_script`: ``install.sh`` or ``update.sh`` runs it.
+    """
 
     hosts: Sequence[str] = ()
     start: bool = False
     overwrite: bool = False
-    keep_layout: bool = False
+    from_script: bool = False
     edited: bool = False
 
 
@@ -92,8 +92,9 @@ class Rollout:
         """
         with locked(directory):
             rollout = cls(ClusterFiles(directory), observer, options or RolloutOptions())
+            rollout.files.refuse_conflicts()
             rollout._find_nodes(client)
-            check_failover_ends_at_source(rollout._everyone, is_released_script=rollout._options.keep_layout)
+            check_failover_ends_at_source(rollout._everyone, is_released_script=rollout._options.from_script)
             rollout._inspect()
             silent = [node for node in rollout.nodes if node.status is None and rollout._is_running(node)]
             problems = [*rollout.unreached.values(), *(f"{node.label}: the node does not respond" for node in silent)]
@@ -143,7 +144,9 @@ class Rollout:
                 self._observer.note(f"{node.host} is left out, because it is not a member of the cluster.")
                 continue
             self.nodes.append(node)
-            was_tried = node.reads is None and not options.start and (node.configuration.parent / TRIAL_DATA).is_dir()
+            was_tried = (
+                node.reads is None and not options.start and (node.configuration.parent / layout.TRIAL_DATA).is_dir()
+            )
             if not node.reads_directory and not was_tried:
                 machine = Machine(node.host, is_local=len(files.hosts) == 1 and is_this_machine(node.host))
                 node.delivery = Delivery(files, node.host, machine)
@@ -210,7 +213,6 @@ class Rollout:
         """
         self._inspect()
         changed = self._changed()
-        self._warn_of_missed_edit()
         self._stage(changed, discard=self._observer.dry_run)
         if self._observer.dry_run:
             self._preview(changed)
@@ -233,15 +235,6 @@ class Rollout:
         if self._options.edited and not left:
             self._observer.note(f"The nodes have the files in {self.files.directory}.")
         return left
-
-    def _warn_of_missed_edit(self) -> None:
-        """Warn if ``update.sh`` has nothing to send, as after a ``sed`` that found no key in a host's short file."""
-        files, is_reinstalling = self.files, self._options.keep_layout and self._options.overwrite
-        if is_reinstalling and files.is_shared and not self._changed() and not self.unreached:
-            self._observer.note(
-                f"Warning: no file has changed. The shared settings are only in {files.directory / CONFIGURATION}. To "
-                f"edit them in each host's file, first run `kingbus setup --copies {' '.join(files.hosts)}`."
-            )
 
     def _settle(self) -> None:
         """Store the edited source settings in the cluster, and after a person's edit, name what has no effect."""
@@ -281,8 +274,6 @@ class Rollout:
         files = self.files
         if not files.hosts and not files.changes:
             self._check_here()
-        if not files.is_shared and self._may_share():
-            self._observer.step(f"Move the settings and files that the hosts share into {files.directory}")
         for host, delivery in changed:
             self._observer.step(_summary(host, delivery))
         for node in self.nodes:
@@ -292,29 +283,15 @@ class Rollout:
         for problem in self.unreached.values():
             self._observer.note(f"{problem}.")
 
-    def _may_share(self) -> bool:
-        """Return whether the hosts' directories may extend the shared files, which earlier releases cannot read."""
-        has_old_reader = any(node.is_old and node.delivery is None for node in self.nodes)
-        return bool(self.files.hosts) and (self.files.is_shared or not (self._options.keep_layout or has_old_reader))
-
     def _store(self) -> None:
         files = self.files
         for _, delivery in self._deliveries():
             delivery.save_record()  # it must know a file before that is deleted here, to delete it on the host
         files.write()
-        if self._may_share():
-            was_shared = files.is_shared
-            scripts.update_scripts(files)
-            notes = consolidate(files.directory)
-            files.reread()
+        for note in files.notes:
+            self._observer.note_once(note)
+        if files.hosts:
             scripts.write_environment(files)
-            if not was_shared:
-                self._observer.note(
-                    f"{files.directory} now has one copy of each setting and file that the hosts share. From now on, "
-                    f"edit {files.directory / CONFIGURATION} and the files beside it."
-                )
-            for note in notes:
-                self._observer.note(note)
         if written := haproxy.write_configuration(files):
             self._observer.note(written)
         self._check_here()
@@ -322,12 +299,7 @@ class Rollout:
     def _check_here(self) -> None:
         """Check the files that nodes read from the directory."""
         for path in dict.fromkeys(node.configuration for node in self.nodes if node.delivery is None):
-            warnings: list[str] = []
-            findings = check_files(load(path, {}, warn=warnings.append))
-            if findings.problems:
-                raise ConfigError(str(path), findings.problems)
-            for warning in warnings:
-                self._observer.note_once(f"Warning: {warning}.")
+            check_node_file(path, lambda warning: self._observer.note_once(f"Warning: {warning}."), {})
 
     def _commit(self, changed: Sequence[tuple[str, Delivery]]) -> None:
         for host, delivery in changed:

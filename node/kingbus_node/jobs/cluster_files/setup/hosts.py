@@ -1,7 +1,7 @@
 """The checks and files of ``kingbus setup``: one directory for each host.
 
-A new host's directory is a whole copy at first, with its own names and certificates. `prepare.conversion` then replaces
-what it shares with the others. The directories contain secrets, so only their owner can read them.
+A new host's directory is a whole copy, with its own names and certificates.
+The directories contain secrets, so only their owner can read them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from pathlib import Path
 from kingbus_node.cluster.transport import certificates
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.jobs.cluster_files.conversion import own_certificates
 from kingbus_node.jobs.cluster_files.files import (
     CONFIGURATION,
     ClusterFiles,
@@ -31,7 +30,7 @@ from kingbus_node.jobs.cluster_files.files import (
     write_private,
 )
 from kingbus_node.jobs.cluster_files.layout import CERTIFICATES, PEER, UNIT
-from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
+from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
 
 
@@ -48,6 +47,8 @@ class SharedSettings:
     files: Mapping[str, bytes]
     raft_port: int = RAFT_PORT
     admin_port: int = ADMIN_PORT
+    model: bytes = b""
+    """Another host's configuration. A new one is written alike, so that one ``sed`` changes both."""
 
     @property
     def source(self) -> SourceSettings:
@@ -155,13 +156,15 @@ def _listen_host(host: str) -> str:
 
 def read_shared(cluster: ClusterFiles) -> SharedSettings:
     """Return what a further host gets: the files and settings of a host without its own, or else of the first."""
-    host = min(cluster.hosts, key=lambda host: cluster.is_shared and bool(cluster.overrides(host)))
+    host = min(cluster.hosts, key=lambda host: bool(cluster.overrides(host)))
     config = cluster.config_of(host)
-    own = {PEER, *own_certificates(cluster)}
+    own = {PEER, *cluster.own_certificates()}
     written = {name: data for name, data in cluster.contents(host).items() if not own & {name, Path(name).parts[0]}}
     settings = shared_sections(copy.deepcopy(cluster.document(host)))
     raft_port = RAFT_PORT if config.raft.listen is None else config.raft.listen.port
-    return SharedSettings(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
+    return SharedSettings(
+        config.serve.listen.port, settings, written, raft_port, config.admin.listen.port, cluster.text(host)
+    )
 
 
 def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None:
@@ -180,7 +183,8 @@ def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None
             home.mkdir(mode=0o700)
             certificates.create_certificates(directory / CERTIFICATES, [host])
             (directory / CERTIFICATES / host).rename(home / PEER)
-            for file, content in {**shared.files, CONFIGURATION: to_yaml(document)}.items():
+            text = edited_yaml(shared.model, document) if shared.model else to_yaml(document)
+            for file, content in {**shared.files, CONFIGURATION: text}.items():
                 write_private(home / file, content)
         for host in hosts:
             (Path(staging) / host).rename(directory / host)

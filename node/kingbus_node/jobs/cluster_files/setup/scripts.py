@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,7 +9,7 @@ from typing import Final
 
 from kingbus_node.cluster.transport.certificates import CA_CERTIFICATE
 from kingbus_node.jobs.cluster_files import layout
-from kingbus_node.jobs.cluster_files.files import CONFIGURATION, TRIAL_DATA, ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, write_private
 from kingbus_node.jobs.cluster_files.setup.hosts import SharedSettings
 from kingbus_node.util.addresses import Address
 
@@ -28,10 +27,6 @@ set -e
 _APPLY: Final = 'kingbus config apply --to {directory} --keep-layout --start {hosts}{options} "$@"\n'
 _OVERWRITE: Final = " --overwrite"
 """For reinstalling hosts. People's scripts copy files to hosts themselves, and expect `update.sh` to replace them."""
-_COPYING: Final = re.compile(
-    r"^for host in (.*?); do\n.*?^done\n|^sudo mkdir .*?--now kingbus'\n", re.MULTILINE | re.DOTALL
-)
-"""The part of an earlier release's script that copies the hosts' directories."""
 # Unlike systemctl, `&` returns before the node listens.
 _WAIT_STARTED: Final = """\
 for node in {started}; do
@@ -71,26 +66,17 @@ def _url(files: ClusterFiles, host: str) -> str:
     return f"{'http' if admin.tls.cert is None else 'https'}://{Address(host, admin.listen.port)}"
 
 
-def update_scripts(files: ClusterFiles) -> None:
-    """Make the scripts of an earlier release use ``config apply``: a host's directory is no longer complete."""
-    directory = shlex.quote(str(files.directory.absolute()))
-    for script in (files.directory / name for name in (INSTALL_SCRIPT, _UPDATE_SCRIPT)):
-        if script.exists() and (found := _COPYING.search(text := script.read_text(encoding="utf-8"))):
-            options = _OVERWRITE if "systemctl restart" in found[0] else ""
-            command = _APPLY.format(directory=directory, options=options, hosts=found[1] or files.hosts[0])
-            write_private(script, text.replace(found[0], command).encode(), 0o700)
-
-
 class Scripts:
     """The commands that start `hosts`, in a cluster that has the `known` hosts. Methods raise OSError."""
 
     def __init__(self, files: ClusterFiles, known: Sequence[str], hosts: Sequence[str], shared: SharedSettings) -> None:
         self._files, self._directory, self._hosts = files, files.directory, hosts
-        self._script = files.directory / (_UPDATE_SCRIPT if known else INSTALL_SCRIPT)
+        self.environment = files.directory.absolute() / _ENVIRONMENT
+        self.script = files.directory / (_UPDATE_SCRIPT if known else INSTALL_SCRIPT)
         self._values = {
             "hosts": " ".join(hosts),
             "directory": shlex.quote(str(files.directory.absolute())),
-            "environment": shlex.quote(str(files.directory.absolute() / _ENVIRONMENT)),
+            "environment": shlex.quote(str(self.environment)),
             "options": _OVERWRITE if hosts[0] in known else "",
             "started": " ".join(_url(files, host) for host in hosts),
         }
@@ -107,18 +93,16 @@ class Scripts:
             _WAIT_HEALTHY if shared.source.failover.mode == "off" else _WAIT_CONNECTED
         ) + "kingbus status\n"
 
-    def write(self) -> str:
-        """Write the scripts, and return the commands that run them."""
+    def write(self) -> None:
         write_environment(self._files)
-        write_private(self._script, ((_HEAD + _APPLY).format(**self._values) + self._ending).encode(), 0o700)
-        return f"{shlex.quote(str(self._script.absolute()))}\n. {self._values['environment']}"
+        write_private(self.script, ((_HEAD + _APPLY).format(**self._values) + self._ending).encode(), 0o700)
 
     def trial(self) -> str:
         """Return the commands that run all nodes as jobs of the user's shell."""
         # A node would resolve a relative path against its configuration file.
         homes = (shlex.quote(str(self._directory.absolute() / host)) for host in self._hosts)
         start = "".join(
-            f"KINGBUS_NODE__DATA_DIR={home}/{TRIAL_DATA} kingbus node --config {home}/{CONFIGURATION} &\n"
+            f"KINGBUS_NODE__DATA_DIR={home}/{layout.TRIAL_DATA} kingbus node --config {home}/{CONFIGURATION} &\n"
             for home in homes
         )
         return start + (". {environment}\n" + _WAIT_STARTED).format(**self._values) + self._ending

@@ -1,0 +1,40 @@
+"""Puts the edits in a cluster's directory into effect."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kingbus_node.jobs.cluster_files.apply.rollout import Rollout, RolloutOptions
+from kingbus_node.jobs.cluster_files.location import ClusterDirectory
+from kingbus_node.jobs.context import JobContext
+
+
+@dataclass(frozen=True, slots=True)
+class NodeUpdate:
+    """What a node's host got. `host` is None for a node that reads the directory's shared files."""
+
+    name: str
+    host: str | None
+    sent: list[str]
+    removed: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class ApplyResult:
+    nodes: list[NodeUpdate]
+    work_left: list[str]
+    dry_run: bool
+
+
+def apply_files(context: JobContext, request: RolloutOptions) -> ApplyResult:
+    """Bring the files to every node that can be reached. Raises what `Rollout` does."""
+    assert isinstance(context.cluster, ClusterDirectory)  # on Kubernetes, the operator does this
+    with Rollout.open(
+        context.cluster.path, context.client, context.observer, require_all=False, options=request
+    ) as rollout:
+        left = rollout.apply()
+    nodes = []
+    for node in rollout.nodes:
+        sent, removed = (node.delivery.difference.send, node.delivery.difference.remove) if node.delivery else ([], [])
+        nodes.append(NodeUpdate(node.name, node.host or None, sent, removed))
+    return ApplyResult(nodes, left, context.dry_run)
