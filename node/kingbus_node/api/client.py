@@ -196,7 +196,7 @@ class AdminClient(AdminConnection):
 
     def download_binlog(self, file: str, start: int = 4, seconds: float | None = COMMAND_TIMEOUT) -> Download:
         """Download a file's header, and its events from the position `start` on. `seconds` is as for `binlogs`."""
-        return self.stream(binlog_path(file, start), seconds)
+        return self.stream(f"/v1/binlogs/{_segment(file)}" + ("" if start == 4 else f"?from={start}"), seconds)
 
     def purge(
         self, to: str | None, before: float | None, *, dry_run: bool = False, keep_archived: bool = False
@@ -225,10 +225,6 @@ class AdminClient(AdminConnection):
 
     def archive(self) -> ArchiveStatus:
         return self._typed(ArchiveStatus, self.get("/v1/archive"))
-
-
-def binlog_path(file: str, start: int = 4) -> str:
-    return f"/v1/binlogs/{_segment(file)}" + ("" if start == 4 else f"?from={start}")
 
 
 def _segment(name: str) -> str:

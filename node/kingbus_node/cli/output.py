@@ -165,31 +165,16 @@ def _aligned(rows: Sequence[Sequence[str]]) -> str:
     return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
 
 
-def field(value: object, *path: str) -> object:
-    """Return ``value[path[0]][path[1]]…`` of parsed JSON, or None if any key is missing."""
-    for name in path:
-        value = value.get(name) if isinstance(value, dict) else None
-    return value
-
-
-def items(value: object) -> list[object]:
-    return value if isinstance(value, list) else []
-
-
-def number(value: object) -> int:
-    return value if isinstance(value, int) else 0
-
-
 def text(value: object) -> str:
-    """Format a JSON value, escaped with `printable`. An unknown or empty value becomes ``-``."""
+    """Format any value, escaped with `printable`. An unknown or empty value becomes ``-``."""
     if value is None or value == "":
         return "-"
     return ("yes" if value else "no") if isinstance(value, bool) else printable(str(value), lines=True)
 
 
-def size(value: object) -> str:
+def size(value: int | None) -> str:
     """Format a number of bytes, such as ``1.5 GiB``."""
-    if not isinstance(value, int):
+    if value is None:
         return "-"
     amount, unit = float(value), "B"
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
@@ -199,9 +184,9 @@ def size(value: object) -> str:
     return f"{amount:.0f} {unit}" if unit == "B" else f"{amount:.1f} {unit}"
 
 
-def utc(value: object) -> str:
+def utc(value: float | None) -> str:
     """Format a Unix time in a form that ``--time`` accepts, such as ``2026-12-22T14:03:10Z``."""
-    if not isinstance(value, int | float):
+    if value is None:
         return "-"
     return f"{datetime.datetime.fromtimestamp(value, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
 
@@ -213,9 +198,9 @@ def exact_utc(when: float | None) -> str:
     return f"{datetime.datetime.fromtimestamp(when, datetime.UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
 
 
-def seconds(value: object) -> str:
+def seconds(value: float | None) -> str:
     """Format a duration, such as ``0.3 s``, ``12.0 min`` or ``3.5 h``."""
-    if not isinstance(value, int | float):
+    if value is None:
         return "-"
     for limit, unit, divisor in ((120, "s", 1), (7200, "min", 60), (172800, "h", 3600)):
         if value < limit:

@@ -59,7 +59,7 @@ def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | N
                     raise click.ClickException("the file did not arrive whole: try again")
         except OSError as error:
             raise click.ClickException(f"cannot write {path}: {error.strerror}. Name another with --file") from error
-    print_result({"id": file_id, "file": str(path)}, form, f"Wrote {text(str(path))}.")
+    print_result({"id": file_id, "file": str(path)}, form, f"Wrote {text(path)}.")
 
 
 def _has_id(path: Path, file_id: str) -> bool:
