@@ -339,7 +339,7 @@ def test_sizes_are_human_readable(value: object, shown: str) -> None:
 
 @pytest.mark.parametrize(
     ("value", "shown"),
-    [(0.25, "0.2 s"), (119, "119.0 s"), (600, "10.0 min"), (7200, "2.0 h"), (864000, "10.0 d"), ("x", "-")],
+    [(0.25, "0.2 s"), (119, "119.0 s"), (600, "10.0 min"), (7200, "2.0 h"), (864000, "10.0 d"), (None, "-")],
 )
 def test_durations_are_human_readable(value: object, shown: str) -> None:
     assert seconds(value) == shown
