@@ -45,7 +45,8 @@ class CreateTable:
         self.is_versioned = "versioning" in self.options
         self.is_sequence = self.option("sequence") == ["1"]
         self.clauses = [self._read_column(item) for item in items if item[0][0] == "`" and len(item) > 1]
-        self.constraints = [item for item in items if item[0][0] != "`"]
+        self.columns = [clause.column for clause in self.clauses]
+        self.constraints: Sequence[Sequence[Word]] = [item for item in items if item[0][0] != "`"]
 
     def option(self, name: str) -> Sequence[str]:
         """Return the value in ``name = value``, which may be a list in parentheses."""

@@ -417,6 +417,7 @@ def test_dumps_go_on_and_queries_fail_clearly_while_the_source_is_down(pool):
             statement
         )
     assert query(chain.node, "SELECT @@server_id") == [(900_101,)]
+    assert query(chain.node, "-- before a dump\nSELECT @a") == [(None,)]
     assert failure(query, chain.node, "PURGE BINARY LOGS TO 'unknown.000001'")[0] == 1373
     with raw.dumping(chain.node.port, raw.file_command(""), CHECKSUM, user=USER, password=PASSWORD) as sock:
         assert raw.read_packet(sock).payload[0] == 0

@@ -5,7 +5,7 @@ the digests. The caller begins a `Snapshot` at a position that it knows.
 
 `snapshot`     the connections, their settings, and statements that can be interrupted
 `model`        names, fingerprints and differences; pure
-`definition`   a table's columns, key and digests, from SHOW CREATE TABLE; pure
+`definition`   the digests of a table's parts, from SHOW CREATE TABLE; pure
 `checksum`     the SQL that sums up rows; pure
 `keys`         the SQL and the wording of key ranges; pure
 `tables`       lists tables, and reads them in chunks

@@ -58,7 +58,7 @@ def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope =
 
     def start(name: ObjectName) -> Callable[[], None]:
         stored, table = objects[name], catalog.open(name)
-        findings.compare_definitions(name, stored.definition, table.definition.digests)
+        findings.compare_definitions(name, stored.definition, table.digests)
         if not (stored.chunks and table.has_rows):
             return lambda: None
         chunks = stored.chunks if stored.key == table.key_digest else _as_one(stored.chunks)
@@ -82,7 +82,7 @@ def compare_snapshots(expected: Snapshot, actual: Snapshot, scope: Scope = every
 
     def start(name: ObjectName) -> Callable[[], None]:
         original, copy = originals.open(name), copies.open(name)
-        findings.compare_definitions(name, original.definition.digests, copy.definition.digests)
+        findings.compare_definitions(name, original.digests, copy.digests)
         if not (original.has_rows and copy.has_rows):
             return lambda: None
         read_pairs = _start_both(original, copy)

@@ -1,4 +1,4 @@
-"""Get from SHOW CREATE TABLE the columns and the key by which rows are read, and the digests of its parts.
+"""Compute the digests of a table's parts from its SHOW CREATE TABLE.
 
 This statement is what a dump loads, it shows more than information_schema, and it needs no privilege beyond SELECT.
 Its text cannot be compared as a whole: it has counters and storage options, and changes when it is run and shown again.
@@ -6,14 +6,12 @@ Its text cannot be compared as a whole: it has counters and storage options, and
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final
 
-from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.create_table import TEXT_TYPES, ColumnClause, CreateTable
 from kingbus_node.dbserver.fingerprints.model import Part, digests
-from kingbus_node.dbserver.sql_words import group_end, split_list, without_display_width
+from kingbus_node.dbserver.sql_words import without_display_width
 from kingbus_node.util.sql_syntax import unquote
 
 _BINARY_TYPES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"})
@@ -22,32 +20,7 @@ _OPTIONS: Final = ("comment", "connection", "union", "insert_method")
 _STORAGE_OPTIONS: Final = ("key_block_size", "tablespace", "directory", "engine")  # of an index or a partition
 
 
-class IndexPart(NamedTuple):
-    column: TableColumn
-    is_descending: bool
-
-
-@dataclass(frozen=True, slots=True)
-class UniqueKey:
-    """A unique index in which every row has a place. `parts` ends before the first prefix or expression."""
-
-    name: str
-    parts: tuple[IndexPart, ...]
-    length: int  # the number of all its parts
-
-
-@dataclass(frozen=True, slots=True)
-class Definition:
-    engine: str  # in lower case
-    columns: tuple[TableColumn, ...]
-    key: UniqueKey | None
-    is_versioned: bool
-    digests: Mapping[Part, str]
-
-
-def parse_definition(statement: str, default_collations: Mapping[str, str]) -> Definition:
-    """Parse the statement as a neutral session gets it. `default_collations` has those of the character sets."""
-    table = CreateTable(statement, default_collations)
+def table_digests(table: CreateTable) -> dict[Part, str]:
     parts: dict[Part, list[object]] = {part: [] for part in Part}
     parts[Part.ENGINE].append(table.engine)
     parts[Part.COLLATIONS].append(table.collation)
@@ -61,16 +34,14 @@ def parse_definition(statement: str, default_collations: Mapping[str, str]) -> D
     for clause in table.clauses:
         _add_column(clause, parts)
     # A server may list indexes and constraints in the order of their creation.
-    others = sorted(map(_without_storage, table.constraints))
-    for item in others:
+    for item in sorted(map(_without_storage, table.constraints)):
         if "foreign" in item[:3]:
             parts[Part.FOREIGN_KEYS].append(_without_default_actions(item))
         elif "check" in item[:3]:
             parts[Part.CHECKS].append(item)
         else:
             parts[Part.INDEXES].append(item)
-    columns = tuple(clause.column for clause in table.clauses)
-    return Definition(table.engine, columns, _choose_key(others, columns), table.is_versioned, digests(parts))
+    return digests(parts)
 
 
 def _without_storage(words: Sequence[str]) -> list[str]:
@@ -113,22 +84,3 @@ def _add_column(clause: ColumnClause, parts: dict[Part, list[object]]) -> None:
 def _is_plain(literal: str) -> bool:
     """Return False for bytes, and for characters beyond utf8mb3: one version prints them in hex, another as '?'."""
     return not literal.startswith(("0x", "x'")) and "?" not in literal
-
-
-def _choose_key(indexes: Sequence[Sequence[str]], columns: Sequence[TableColumn]) -> UniqueKey | None:
-    """Return the primary key, or else the first unique index that can take its place."""
-    by_name = {column.name.lower(): column for column in columns}
-    for index in indexes:  # sorted, so PRIMARY comes before UNIQUE
-        if index[0] not in ("primary", "unique") or not {"hash", "invisible", "ignored"}.isdisjoint(index):
-            continue
-        start = index.index("(")
-        listed = split_list(index[start + 1 : group_end(index, start) - 1])
-        parts: list[IndexPart] = []
-        for name, *rest in listed:
-            column = by_name.get(unquote(name).lower())
-            if column is None or column.is_nullable or column.is_virtual or rest not in ([], ["desc"]):
-                break
-            parts.append(IndexPart(column, is_descending=bool(rest)))
-        if parts:
-            return UniqueKey("PRIMARY" if index[0] == "primary" else unquote(index[2]), tuple(parts), len(listed))
-    return None

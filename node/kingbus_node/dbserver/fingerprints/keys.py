@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final
 
 from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.create_table import CreateTable
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.fingerprints.checksum import INTEGER_TYPES, TEMPORAL_TYPES
-from kingbus_node.dbserver.fingerprints.definition import Definition
 from kingbus_node.dbserver.fingerprints.model import Bound, KeyRange, digest
+from kingbus_node.dbserver.sql_words import group_end, split_list
+from kingbus_node.util.sql_syntax import unquote
 
 _NUMBERS: Final = INTEGER_TYPES | {"decimal", "year", "bit", "enum"}
 _QUOTED: Final = TEMPORAL_TYPES | {"uuid", "inet4", "inet6"}
@@ -31,6 +34,9 @@ class KeyColumn:
         if self.column.type in _STRINGS:
             return f"HEX({name})"
         return f"{name} + 0" if self.column.type in _NUMBERS else f"CONCAT({name})"
+
+    def has_exact_literals(self) -> bool:
+        return self.column.type in _NUMBERS | _QUOTED | _STRINGS and not self.column.is_period
 
     def condition(self, operator: str, value: str) -> str:
         """Compare the column with a value in the order of the index, so that ``>`` means later."""
@@ -68,16 +74,27 @@ class ChunkKey:
     is_unique: bool
 
     @classmethod
-    def of(cls, definition: Definition) -> ChunkKey | None:
-        if definition.key is None or definition.engine == "memory":  # its indexes are hashes by default
+    def of(cls, table: CreateTable) -> ChunkKey | None:
+        """Take the primary key, or else the first unique index in which every row has a place."""
+        if table.engine == "memory":  # its indexes are hashes by default
             return None
-        columns: list[KeyColumn] = []
-        for column, is_descending in definition.key.parts:
-            if column.type not in _NUMBERS | _QUOTED | _STRINGS or column.is_period:
-                break
-            columns.append(KeyColumn(column, is_descending))
-        is_unique = len(columns) == definition.key.length and not definition.is_versioned
-        return cls(definition.key.name, tuple(columns), is_unique) if columns else None
+        usable = {one.name.lower(): one for one in table.columns if not one.is_nullable and not one.is_virtual}
+        for index in sorted(table.constraints, key=tuple):  # so PRIMARY comes before UNIQUE
+            if index[0] not in ("primary", "unique") or not {"hash", "invisible", "ignored"}.isdisjoint(index):
+                continue
+            start = index.index("(")
+            listed = split_list(index[start + 1 : group_end(index, start) - 1])
+            parts: list[KeyColumn] = []
+            for name, *rest in listed:
+                if (column := usable.get(unquote(name).lower())) is None or rest not in ([], ["desc"]):
+                    break  # also at a prefix or an expression
+                parts.append(KeyColumn(column, is_descending=bool(rest)))
+            if parts:
+                columns = tuple(takewhile(KeyColumn.has_exact_literals, parts))
+                is_unique = len(columns) == len(listed) and not table.is_versioned
+                index_name = "PRIMARY" if index[0] == "primary" else unquote(index[2])
+                return cls(index_name, columns, is_unique) if columns else None
+        return None
 
     @property
     def digest(self) -> str:

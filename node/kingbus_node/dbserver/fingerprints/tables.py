@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD
-from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS
+from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable
 from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dialect import Dialect, quote, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.fingerprints.checksum import sum_of_rows
-from kingbus_node.dbserver.fingerprints.definition import Definition, parse_definition
+from kingbus_node.dbserver.fingerprints.definition import table_digests
 from kingbus_node.dbserver.fingerprints.keys import ChunkKey
 from kingbus_node.dbserver.fingerprints.model import (
     WHOLE_TABLE,
@@ -31,7 +31,7 @@ from kingbus_node.dbserver.fingerprints.model import (
 )
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.queries import Queries, Row
-from kingbus_node.dbserver.sql_words import canonical_word, printed_tokens
+from kingbus_node.dbserver.sql_words import canonical_word
 
 CHUNK_ROWS: Final = 50_000
 """The rows in each of a table's first 100 chunks. Each further 100 have that many more, so 10^9 rows make 2,000."""
@@ -82,16 +82,10 @@ class Catalog:
 
     def open(self, name: ObjectName) -> Table:
         """Read the definition of one of the tables."""
+        kind = "SEQUENCE" if self.types[name] == "SEQUENCE" else "TABLE"
         with _naming(name):
-            if self.types[name] == "SEQUENCE":
-                # Like an AUTO_INCREMENT counter, its position is in no snapshot, and may be ahead in a right copy.
-                options = printed_tokens(
-                    self._snapshot.table(f"SHOW CREATE SEQUENCE {_sql(name)}")[0]["Create Table"] or ""
-                )
-                definition = Definition("sequence", (), None, False, digests({Part.OPTIONS: options}))
-            else:
-                statement = self._snapshot.table(f"SHOW CREATE TABLE {_sql(name)}")[0]["Create Table"]
-                definition = parse_definition(statement or "", self._default_collations)
+            statement = self._snapshot.table(f"SHOW CREATE {kind} {_sql(name)}")[0]["Create Table"]
+        definition = CreateTable(statement or "", self._default_collations)
         return Table(self._snapshot, name, definition, with_history=self._with_history, exact_json=self._exact_json)
 
 
@@ -106,10 +100,13 @@ class Table:
     """A table in a snapshot."""
 
     def __init__(
-        self, snapshot: Snapshot, name: ObjectName, definition: Definition, *, with_history: bool, exact_json: bool
+        self, snapshot: Snapshot, name: ObjectName, definition: CreateTable, *, with_history: bool, exact_json: bool
     ) -> None:
-        self._snapshot, self.name, self.definition = snapshot, name, definition
-        self.has_rows = definition.engine not in WITHOUT_OWN_ROWS
+        self._snapshot, self.name = snapshot, name
+        # A sequence has only options. Like an AUTO_INCREMENT counter, its position is in no snapshot, and may be ahead
+        # in a right copy.
+        self.digests = table_digests(definition) if definition.columns else digests({Part.OPTIONS: definition.words})
+        self.has_rows = bool(definition.columns) and definition.engine not in WITHOUT_OWN_ROWS
         self.has_snapshots = definition.engine in _WITH_SNAPSHOTS
         self.key = ChunkKey.of(definition)
         columns = [column for column in definition.columns if not column.is_period]
@@ -178,7 +175,7 @@ class Table:
         return (Chunk(within, self.wait(self.start(within))),)
 
     def fingerprint(self, chunks: tuple[Chunk, ...]) -> Fingerprint:
-        return Fingerprint(self.definition.digests, chunks, self.key_digest if len(chunks) > 1 else "")
+        return Fingerprint(self.digests, chunks, self.key_digest if len(chunks) > 1 else "")
 
     def _is_plausible(self, chunk: StartedChunk, found: RowSum) -> bool:
         if chunk.least_rows and self.key is not None and self.key.is_unique:

@@ -41,7 +41,7 @@ def read_table(session: DumpSession, database: str, name: str) -> Table:
     if definition.engine in WITHOUT_OWN_ROWS:
         return Table(database, name, definition, ())
     # Only the server knows all the types that have a character set. Its list also proves that no column was overlooked.
-    parsed = {clause.column.name: clause.column for clause in definition.clauses}
+    parsed = {column.name: column for column in definition.columns}
     columns = tuple(
         replace(parsed[field], collation=collation, is_nullable=nullable == "YES")
         for field, _, collation, nullable, *_ in session.texts(f"SHOW FULL COLUMNS FROM {full_name}")

@@ -42,7 +42,7 @@ def zone_condition(table: Table, statement: str) -> str:
     """
     generated = [column for column in table.columns if column.formula and not column.is_period]
     if generated and statement != table.definition.text:
-        exact = {clause.column.name: clause.column.formula for clause in CreateTable(statement, {}).clauses}
+        exact = {column.name: column.formula for column in CreateTable(statement, {}).columns}
         generated = [replace(column, formula=exact[column.name]) for column in generated]
     dependent = {column.quoted_name for column in table.columns if column.type == "timestamp"}
     for _ in generated:  # one formula may use another

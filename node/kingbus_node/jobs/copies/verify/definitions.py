@@ -80,7 +80,7 @@ def _read(servers: Servers, names: Collection[ObjectName]) -> _Reading:
         for found, catalog in zip(sides, list_tables(servers, names.__contains__), strict=True):
             for name in catalog.types:
                 try:
-                    found[name] = Fingerprint(catalog.open(name).definition.digests)
+                    found[name] = Fingerprint(catalog.open(name).digests)
                 except QueryError as error:
                     if error.code not in (ER.NO_SUCH_TABLE, ER.BAD_DB_ERROR):
                         errors[name] = str(error)

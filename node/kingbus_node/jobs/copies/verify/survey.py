@@ -51,7 +51,7 @@ def list_other_objects(servers: Servers, scope: Scope) -> list[dict[ObjectName, 
 
 
 def _have_same_columns(original: Table, copy: Table) -> bool:
-    return original.definition.digests.get(Part.COLUMNS) == copy.definition.digests.get(Part.COLUMNS)
+    return original.digests.get(Part.COLUMNS) == copy.digests.get(Part.COLUMNS)
 
 
 def _listing(read: Callable[[], _T]) -> _T:
@@ -95,7 +95,7 @@ class Survey:
                 self.unreadable.append(name)
                 self.suspect_rows[name] = SuspectRows()
                 return lambda: None
-            self._findings.compare_definitions(name, original.definition.digests, copy.definition.digests)
+            self._findings.compare_definitions(name, original.digests, copy.digests)
             return self._start_rows(original, copy)
 
         for_each_table([side.snapshot for side in self._servers.sides], names, start)
