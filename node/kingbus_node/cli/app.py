@@ -14,7 +14,7 @@ from kingbus_node.api.connection import AdminError
 from kingbus_node.cli.client import node_options
 from kingbus_node.cli.examples import add_examples
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import config_option
+from kingbus_node.cli.options import FILE
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 _MODULES: Final = {
@@ -88,7 +88,10 @@ def main(**_node: object) -> None:
 
 
 @main.command()
-@config_option()
+@click.option(
+    "--config", "path", required=True, metavar="FILE", type=FILE,
+    help="The node's YAML configuration file (see docs/reference/configuration.md).",
+)  # fmt: skip
 def node(path: Path) -> None:
     """Run one node in the foreground.
 

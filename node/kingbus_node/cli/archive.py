@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import time
 from itertools import chain
-from pathlib import Path
 
 import click
 
@@ -13,6 +12,7 @@ from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import archive_option, node_file_option
 from kingbus_node.cli.output import (
     Format,
@@ -40,7 +40,7 @@ def archive() -> None:
 def status(client: AdminClient, form: Format) -> None:
     """Show the time range available for point-in-time recovery, and any archive errors."""
     archived = client.archive()
-    show(client.last_json, form, lambda _: _report(archived))
+    show(client.last_json, form, _report(archived))
 
 
 def _report(archived: ArchiveStatus) -> Report:
@@ -98,7 +98,8 @@ def _describe_verification(result: BackupVerification) -> str:
 @node_file_option
 @archive_option
 @output_option
-def verify(config: Path | None, archive: str | None, form: Format) -> None:
+@with_job
+def verify(job: JobOptions, form: Format) -> None:
     """Read the whole archive, and report what can be restored and what is missing or corrupt.
 
     That includes the backups. It needs no running cluster. It exits with 1 if anything is missing or corrupt. Objects
@@ -106,10 +107,9 @@ def verify(config: Path | None, archive: str | None, form: Format) -> None:
     """
     with needs_node_extra():
         from kingbus_node.archive.verify import Verification
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.recovery.backup.verify import verify_backups
     check, lines = Verification(), []
-    with running_job(config=config, archive=archive) as context, interruptible():
+    with job.running() as context, interruptible():
         catalog = context.open_archive()
         for line in chain(check.run(catalog), verify_backups(catalog, check)):
             lines.append(line)

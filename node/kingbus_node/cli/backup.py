@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
     DIR,
     FILE,
@@ -55,26 +55,10 @@ def backup() -> None:
 
 
 @contextlib.contextmanager
-def _running(
-    config: Path | None,
-    archive: str | None = None,
-    *,
-    client: AdminClient | None = None,
-    defaults_file: Path | None = None,
-    dry_run: bool = False,
-) -> Iterator[JobContext]:
+def _running(job: JobOptions) -> Iterator[JobContext]:
     """Yield the context of a job that blocks in reads, and so needs an exception to stop at SIGTERM or Ctrl-C."""
-    with needs_node_extra():
-        from kingbus_node.cli.job import running_job
-
-        with (
-            running_job(
-                client=client, config=config, archive=archive, defaults_file=defaults_file, dry_run=dry_run,
-                again=_AGAIN, script=False,
-            ) as context,
-            interruptible(),
-        ):  # fmt: skip
-            yield context
+    with needs_node_extra(), job.running(again=_AGAIN, script=False) as context, interruptible():
+        yield context
 
 
 @backup.command()
@@ -94,15 +78,8 @@ def _running(
 @archive_option
 @output_option
 @with_client
-def create(
-    client: AdminClient,
-    address: Address | None,
-    command: str | None,
-    defaults_file: Path | None,
-    config: Path | None,
-    archive: str | None,
-    form: Format,
-) -> None:
+@with_job
+def create(job: JobOptions, address: Address | None, command: str | None, form: Format) -> None:
     """Dump a server into the archive, with the fingerprints of its tables.
 
     Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL or a
@@ -113,7 +90,7 @@ def create(
     if address is None and command is not None:
         raise click.UsageError("--command needs --from, with the server that it backs up")
     with (
-        _running(config, archive, client=client, defaults_file=defaults_file) as context,
+        _running(job) as context,
         waiting(f"Backing up {address or 'a server'}") as update,
     ):
         from kingbus_node.jobs.recovery.backup.create import BackupRequest, create_backup
@@ -135,16 +112,17 @@ def create(
 @node_file_option
 @archive_option
 @output_option
-def list_(config: Path | None, archive: str | None, form: Format) -> None:
+@with_job
+def list_(job: JobOptions, form: Format) -> None:
     """List the backups, and the times that each can restore with the archived binlogs.
 
     It checks that no object is missing. `kingbus archive verify` also reads them all.
     """
-    with _running(config, archive) as context:
+    with _running(job) as context:
         from kingbus_node.archive.usable_backups import list_backups
 
         listed = list_backups(context.open_archive())
-    show({"backups": [_describe(item) for item in listed]}, form, lambda _: _report(listed))
+    show({"backups": [_describe(item) for item in listed]}, form, _report(listed))
 
 
 def _manifest(made: Backup) -> dict[str, object]:
@@ -223,15 +201,13 @@ def _verified(item: ListedBackup) -> str:
     help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
 )
 @output_option
+@with_job
 def verify(
+    job: JobOptions,
     server: Address,
     backup_id: str | None,
     connections: int,
-    dry_run: bool,
-    config: Path | None,
-    defaults_file: Path | None,
     listen: Address | None,
-    archive: str | None,
     cache_dir: Path | None,
     form: Format,
 ) -> None:
@@ -244,13 +220,10 @@ def verify(
     """
     with needs_node_extra():
         from kingbus_node.cli.backup_verify import print_plan, print_verification
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.recovery.restore.verify_backup import VerifyRequest, verify_backup
     request = VerifyRequest(server, backup_id, connections, listen, cache_dir)
-    with running_job(
-        config=config, archive=archive, defaults_file=defaults_file, dry_run=dry_run, again=_AGAIN, script=False
-    ) as context:
-        result = verify_backup(context, request, partial(print_plan, server, form, dry_run=dry_run))
+    with job.running(again=_AGAIN, script=False) as context:
+        result = verify_backup(context, request, partial(print_plan, server, form, dry_run=job.dry_run))
     if result is not None:
         print_verification(result, form)
 
@@ -265,7 +238,8 @@ def verify(
 )
 @node_file_option
 @output_option
-def fetch(backup_id: str, file: Path | None, config: Path | None, form: Format) -> None:
+@with_job
+def fetch(job: JobOptions, backup_id: str, file: Path | None, form: Format) -> None:
     """Write out a backup: a dump's SQL, or the output of its --command.
 
     It exits with 1 at the first damaged or missing part, so use `set -o pipefail` in a pipeline.
@@ -276,7 +250,7 @@ def fetch(backup_id: str, file: Path | None, config: Path | None, form: Format) 
         raise click.UsageError("a backup does not belong on a terminal: redirect the output, or use --file")
     if file is not None and os.path.lexists(file):
         raise click.UsageError(f"{file} already exists: --file needs the name of a new file")
-    with _running(config) as context:
+    with _running(job) as context:
         from kingbus_node.jobs.recovery.backup.fetch import fetch_backup
 
         chunks = fetch_backup(context, backup_id)
@@ -296,17 +270,18 @@ def fetch(backup_id: str, file: Path | None, config: Path | None, form: Format) 
 @node_file_option
 @archive_option
 @output_option
-def prune(keep: int, dry_run: bool, config: Path | None, archive: str | None, form: Format) -> None:
+@with_job
+def prune(job: JobOptions, keep: int, form: Format) -> None:
     """Delete all but the newest backups, and never the last usable one.
 
     Only usable backups count towards --keep. It also deletes what killed runs of `create` left more than a day ago.
     It deletes no binlogs.
     """
-    verb = "Would delete" if dry_run else "Deleted"
-    with _running(config, archive, dry_run=dry_run) as context:
+    verb = "Would delete" if job.dry_run else "Deleted"
+    with _running(job) as context:
         from kingbus_node.jobs.recovery.backup.prune import prune_backups
 
         result = prune_backups(context, keep, lambda what: click.echo(f"{verb} {what}", err=form != "table"))
     advice = "" if result.usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
     message = f"Backups kept: {result.kept}, usable: {result.usable}.{advice}"
-    print_result({**asdict(result), "dry_run": dry_run}, form, message)
+    print_result({**asdict(result), "dry_run": job.dry_run}, form, message)

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.outcome import print_outcome
 from kingbus_node.cli.output import Format, output_option, print_result, printable
@@ -48,20 +48,18 @@ def candidates() -> None:
 @_dry_run_option
 @output_option
 @with_client
+@with_job
 def add_candidate(
-    client: AdminClient,
+    job: JobOptions,
     server: Address,
     mode: str | None,
     rejoin: str | None,
     replicas: tuple[Address, ...],
     ignored_replicas: tuple[str, ...],
-    directory: Path,
-    defaults_file: Path | None,
     user: str | None,
     password_file: Path | None,
     node_ca: str,
     fill: FillOptions,
-    dry_run: bool,
     form: Format,
 ) -> None:
     """Make an empty server or a replica a candidate, and wait until it can be promoted.
@@ -71,14 +69,11 @@ def add_candidate(
     cluster. If the command is interrupted, run it again. If it leaves work to you, it lists that and exits with 3.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.candidates import add
     request = add.AddCandidateRequest(
         server, fill, mode, rejoin, replicas, ignored_replicas, user, password_file, node_ca
     )
-    with running_job(
-        server, client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
-    ) as context:
+    with job.running(server) as context:
         result = add.add_candidate(context, request)
         fields = {
             "server": str(server),
@@ -86,7 +81,7 @@ def add_candidate(
             "protected": result.protected_source is not None,
             "work_left": list(result.work_left),
         }
-        print_outcome(fields, _describe_addition(server, result), form, dry_run=dry_run)
+        print_outcome(fields, _describe_addition(server, result), form, dry_run=job.dry_run)
     if result.rejoin is not None:
         exit_if_refused(result.rejoin)
     if result.work_left:
@@ -109,27 +104,23 @@ def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[
 @_dry_run_option
 @output_option
 @with_client
-def retire_candidate(
-    client: AdminClient, server: Address, directory: Path, defaults_file: Path | None, dry_run: bool, form: Format
-) -> None:
+@with_job
+def retire_candidate(job: JobOptions, server: Address, form: Format) -> None:
     """Remove a candidate or a former source from failover, whether it is running or not.
 
     A replica goes on replicating. Any other former source is left fenced. The cluster keeps no more binlogs for a
     server that is gone. If the command is interrupted, run it again.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.candidates import retire
-    with running_job(
-        server, client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
-    ) as context:
+    with job.running(server) as context:
         result = retire.retire_candidate(context, retire.RetireCandidateRequest(server))
         if result.work_left:
             fields = {"server": str(server), "action": "pending", "work_left": list(result.work_left)}
-            print_outcome(fields, result.work_left, form, dry_run=dry_run)
+            print_outcome(fields, result.work_left, form, dry_run=job.dry_run)
     if result.work_left:
         sys.exit(WORK_LEFT)
-    if not dry_run:
+    if not job.dry_run:
         names, action = [str(one) for one in result.candidates], "retired" if result.was_listed else "unchanged"
         done = f"Retired {server}" if result.was_listed else f"{server} is no candidate"
         replica = " It remains a replica." if result.is_replica else ""

@@ -72,7 +72,7 @@ def init(
         if step != shown:
             click.echo(f"{time.strftime('%H:%M:%S')} {step}", err=True)
         shown = step
-    show(client.last_json, form, lambda _: _bootstrap_report(result))
+    show(client.last_json, form, _bootstrap_report(result))
 
 
 def _bootstrap_report(result: BootstrapResult) -> Report:
@@ -93,7 +93,7 @@ def members() -> None:
 def list_members(client: AdminClient, form: Format) -> None:
     """List the members of the cluster, as the leader sees them."""
     listed = client.members()
-    show(client.last_json, form, lambda _: _members_report(listed))
+    show(client.last_json, form, _members_report(listed))
 
 
 def _members_report(listed: Sequence[Member]) -> Report:
@@ -136,7 +136,7 @@ def add_members(
         else:
             listed = client.add_member(address, name, role, priority)
             response = client.last_json
-    show(response, form, lambda _: _members_report(listed))
+    show(response, form, _members_report(listed))
 
 
 @members.command("remove")
@@ -162,7 +162,7 @@ def show_leader(client: AdminClient, form: Format) -> None:
         raise click.ClickException("there is no leader: run `kingbus status` for the reason")
     address, admin = next(((one.address, one.admin) for one in status.members if one.role == "leader"), (None, None))
     response = {"leader": status.leader, "term": status.term, "address": address, "admin": admin}
-    show(response, form, lambda _: Report().pairs({name.title(): text(value) for name, value in response.items()}))
+    show(response, form, Report().pairs({name.title(): text(value) for name, value in response.items()}))
 
 
 @leader.command("transfer")

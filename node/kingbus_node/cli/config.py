@@ -75,7 +75,7 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
             click.echo(f"Warning: {printable(warning)}", err=True)
     access = [table_access(name, user, tables) for name in names for user, tables in files.filters.items()]
     response = {"settings": files.settings, "users": files.users, "tables": access, "warnings": warnings}
-    show(response, form, lambda _: _add_query_note(_access_report(access) if names else _report(files), files.users))
+    show(response, form, _add_query_note(_access_report(access) if names else _report(files), files.users))
 
 
 def _report(found: Findings) -> Report:

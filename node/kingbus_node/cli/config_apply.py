@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import sys
 from dataclasses import asdict
-from pathlib import Path
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import directory_option
-from kingbus_node.cli.output import Format, Report, output_option, show
+from kingbus_node.cli.output import Format, output_option, print_result
 from kingbus_node.cli.prepare import WORK_LEFT
 
 
@@ -25,16 +24,9 @@ from kingbus_node.cli.prepare import WORK_LEFT
 @click.option("--dry-run", is_flag=True, help="Check the files, print what would change, and change nothing.")
 @output_option
 @with_client
+@with_job
 def apply_config(
-    client: AdminClient,
-    hosts: tuple[str, ...],
-    directory: Path,
-    form: Format,
-    *,
-    start: bool,
-    overwrite: bool,
-    keep_layout: bool,
-    dry_run: bool,
+    job: JobOptions, hosts: tuple[str, ...], form: Format, *, start: bool, overwrite: bool, keep_layout: bool
 ) -> None:
     """Bring the cluster's files to its nodes, or only to the HOSTs, and make them take effect.
 
@@ -44,13 +36,12 @@ def apply_config(
     them must restart, it says so and exits with 3.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.apply import apply_files
         from kingbus_node.jobs.cluster_files.apply.rollout import RolloutOptions
     request = RolloutOptions(hosts, start=start, overwrite=overwrite, from_script=keep_layout, edited=True)
-    with running_job(directory, client=client, directory=directory, dry_run=dry_run, script=form == "table") as context:
+    with job.running(job.directory, script=form == "table") as context:
         result = apply_files(context, request)
     if form != "table":
-        show(asdict(result), form, lambda _: Report())
+        print_result(asdict(result), form, "")
     if result.work_left:
         sys.exit(WORK_LEFT)

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.units import UnitError, format_duration, parse_duration
-
-_Command = TypeVar("_Command", bound=Callable[..., object])
 
 _DIRECTORY: Final = "cluster"
 _DIRECTORY_VARIABLE: Final = "KINGBUS_CLUSTER_DIR"
@@ -81,16 +78,6 @@ def default_directory() -> Path:
     return Path(os.environ.get(_DIRECTORY_VARIABLE) or _DIRECTORY)
 
 
-def config_option(
-    description: str = "The node's YAML configuration file (see docs/reference/configuration.md).",
-) -> Callable[[_Command], _Command]:
-    """Return a decorator that passes the file to the command as ``path``."""
-    return click.option("--config", "path", required=True, metavar="FILE", type=FILE, help=description)
-
-
-archive_config_option = config_option("A node's configuration file, for its archive settings.")
-
-
 def _require_cluster(ctx: click.Context, param: click.Parameter, path: Path | None) -> Path | None:
     if path is None and not ctx.resilient_parsing and not default_directory().is_dir():
         raise click.MissingParameter("Or run `. cluster/env`, which names the cluster's directory", ctx, param)
@@ -104,4 +91,4 @@ node_file_option = click.option(
     callback=_require_cluster,
     help="A node's configuration file, for its archive settings. By default, those in the cluster's directory.",
 )
-"""Passes the file, or None, to the command as ``config``, which `job.running_job` takes."""
+"""Passes the file, or None, to the command as ``config``, which `job.with_job` takes."""

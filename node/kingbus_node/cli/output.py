@@ -10,7 +10,7 @@ import datetime
 import json
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal
 
 import click
@@ -129,8 +129,8 @@ class Report:
         return "\n".join(text for _, text in self._parts)
 
 
-def show(response: object, form: Format, report: Callable[[object], Report]) -> None:
-    """Print ``response`` in the requested format. ``report`` builds its table form."""
+def show(response: object, form: Format, report: Report) -> None:
+    """Print ``response`` in the requested format. ``report`` is its table form."""
     if form == "json":
         click.echo(as_json(response, indent=2))
     elif form == "yaml":
@@ -143,9 +143,9 @@ def show(response: object, form: Format, report: Callable[[object], Report]) -> 
     else:
         console = Console(highlight=False)
         if console.is_terminal:
-            console.print(report(response).renderable)
+            console.print(report.renderable)
         else:
-            click.echo(report(response).plain)
+            click.echo(report.plain)
 
 
 def print_result(response: object, form: Format, message: str) -> None:
@@ -153,7 +153,7 @@ def print_result(response: object, form: Format, message: str) -> None:
     if form == "table":
         click.echo(message)
     else:
-        show(response, form, lambda _: Report())
+        show(response, form, Report())
 
 
 def _styled(value: str) -> Text:

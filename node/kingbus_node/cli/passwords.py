@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.outcome import print_outcome
 from kingbus_node.cli.output import Format, output_option
@@ -56,8 +56,9 @@ def passwords() -> None:
 @_dry_run_option
 @output_option
 @with_client
+@with_job
 def rotate(
-    client: AdminClient,
+    job: JobOptions,
     names: tuple[str, ...],
     everything: bool,
     password_file: Path | None,
@@ -65,9 +66,6 @@ def rotate(
     keep_old: bool,
     discard_old: bool,
     force: bool,
-    directory: Path,
-    defaults_file: Path | None,
-    dry_run: bool,
     form: Format,
 ) -> None:
     """Change passwords or the token, with no restart and no failed login.
@@ -85,13 +83,10 @@ def rotate(
     if password_file is not None and len(names) != 1:
         raise click.UsageError("--password-file needs exactly one NAME")
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.passwords.changes import rotate_passwords
         from kingbus_node.jobs.changes.passwords.rotation import OldSecret, PasswordsRequest
     old = OldSecret.LATER if keep_old else OldSecret.NOW if discard_old else OldSecret.WHEN_UNUSED
-    with running_job(
-        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
-    ) as context:
+    with job.running("the source") as context:
         rotated = rotate_passwords(context, PasswordsRequest(names, replicas, force, old, password_file))
         secrets = [
             {
@@ -103,8 +98,8 @@ def rotate(
             for one in rotated
         ]
         changed = (f"Changed {one.description}. It is in {' and '.join(map(str, one.files))}." for one in rotated)
-        lines = [*(() if dry_run else changed), *_describe_kept(rotated)]
-        print_outcome({"secrets": secrets}, lines, form, dry_run=dry_run)
+        lines = [*(() if job.dry_run else changed), *_describe_kept(rotated)]
+        print_outcome({"secrets": secrets}, lines, form, dry_run=job.dry_run)
 
 
 def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
@@ -129,16 +124,9 @@ def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
 @_dry_run_option
 @output_option
 @with_client
+@with_job
 def discard(
-    client: AdminClient,
-    names: tuple[str, ...],
-    everything: bool,
-    replicas: tuple[Address, ...],
-    force: bool,
-    directory: Path,
-    defaults_file: Path | None,
-    dry_run: bool,
-    form: Format,
+    job: JobOptions, names: tuple[str, ...], everything: bool, replicas: tuple[Address, ...], force: bool, form: Format
 ) -> None:
     """End an old password that `kingbus passwords rotate` has left valid.
 
@@ -146,16 +134,13 @@ def discard(
     """
     _require_names(names, everything=everything)
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.passwords.changes import discard_passwords
         from kingbus_node.jobs.changes.passwords.rotation import PasswordsRequest
-    with running_job(
-        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
-    ) as context:
+    with job.running("the source") as context:
         discarded = discard_passwords(context, PasswordsRequest(names, replicas, force))
-        lines = [f"The old password of {name} is no longer valid." for name in discarded if not dry_run]
+        lines = [f"The old password of {name} is no longer valid." for name in discarded if not job.dry_run]
         nothing = "No old password is valid, so there is nothing to discard."
-        print_outcome({"discarded": discarded}, lines if discarded else [nothing], form, dry_run=dry_run)
+        print_outcome({"discarded": discarded}, lines if discarded else [nothing], form, dry_run=job.dry_run)
 
 
 def _require_names(names: tuple[str, ...], *, everything: bool) -> None:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import DIR, ServerAddress, defaults_file_option
 from kingbus_node.cli.outcome import print_outcome
 from kingbus_node.cli.output import Format, output_option
@@ -112,8 +112,9 @@ ignore_replica_option: Final = click.option(
 @click.option("--dry-run", is_flag=True, help="Print the SQL, and change no server and no file.")
 @output_option
 @with_client
+@with_job
 def prepare_source(
-    client: AdminClient,
+    job: JobOptions,
     server: Address,
     candidates: tuple[Address, ...],
     mode: str | None,
@@ -124,10 +125,7 @@ def prepare_source(
     ignored_replicas: tuple[str, ...],
     user: str | None,
     admin_user: str | None,
-    directory: Path,
     kubernetes: str | None,
-    defaults_file: Path | None,
-    dry_run: bool,
     form: Format,
 ) -> None:
     """Give the source and the candidates the accounts and settings that a cluster needs, and write its files.
@@ -138,24 +136,23 @@ def prepare_source(
 
     To turn GTIDs on, it needs each replica as --candidate or --replica. It asks a running cluster for any others.
 
-    Without failover, a managed service's administrator can run it. The account then goes through the binlog to all
-    replicas and members of a group, so name the primary.
+    Without failover, the administrator of a provider's server can run it. The account then goes through the binlog to
+    all replicas and members of a group, so name the primary.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.prepare import preparation
         from kingbus_node.jobs.changes.prepare.request import PrepareRequest
     request = PrepareRequest(
         server, candidates, mode, rejoin, user, admin_user, kubernetes, gtids, members, replicas, ignored_replicas,
-        directory,
+        job.directory,
     )  # fmt: skip
-    with running_job(server, client=client, defaults_file=defaults_file, dry_run=dry_run) as context:
+    with job.running(server) as context:
         result = preparation.prepare_source(context, request)
         names, left = [str(one.address) for one in result.servers], list(result.work_left())
-        commands = [] if dry_run or result.awaits_gtids else list(_next_commands(result))
+        commands = [] if job.dry_run or result.awaits_gtids else list(_next_commands(result))
         heading = "The rest is prepared. After that:" if left else f"Prepared {', '.join(names)}. Next:"
         lines = [*left, heading, *(f"    {command}" for command in commands)] if commands else left
-        print_outcome({"servers": names, "work_left": left, "next": commands}, lines, form, dry_run=dry_run)
+        print_outcome({"servers": names, "work_left": left, "next": commands}, lines, form, dry_run=job.dry_run)
     if left:
         sys.exit(WORK_LEFT)
 

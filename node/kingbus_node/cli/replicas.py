@@ -15,6 +15,7 @@ from kingbus_node.api.replicas import Replica
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, Duration, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import (
     Format,
@@ -65,17 +66,15 @@ def replicas() -> None:
 @click.option("--dry-run", is_flag=True, help="Check everything and print the SQL, but change nothing.")
 @output_option
 @with_client
+@with_job
 def add(
-    client: AdminClient,
+    job: JobOptions,
     form: Format,
     server: Address,
     user: str | None,
     password_file: Path | None,
     node_ca: str,
-    directory: Path,
-    defaults_file: Path | None,
     fill: FillOptions,
-    dry_run: bool,
 ) -> None:
     """Fill an empty server, and make it a read-only replica of the cluster.
 
@@ -83,22 +82,19 @@ def add(
     replace the server's own. The copy is compared with its original, and a difference is a failure. The command ends
     when the server has caught up. After an interruption, run it again.
     """
-    if dry_run and form != "table":
+    if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.copies.add import AddReplicaRequest, add_replica
         from kingbus_node.jobs.copies.report import FillReport
-    with running_job(
-        server, client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
-    ) as context:
+    with job.running(server) as context:
         if password_file is None and not context.cluster.files().exists:
             raise click.UsageError(
-                f"{directory} has no cluster's files. Name their directory with --to, or give --user and "
+                f"{job.directory} has no cluster's files. Name their directory with --to, or give --user and "
                 "--password-file"
             )
         report = add_replica(context, AddReplicaRequest(server, fill, user, password_file, node_ca)).report
-    if dry_run:
+    if job.dry_run:
         return
     result = {"server": str(server), "action": "unchanged" if report is None else "added"}
     lines = [
@@ -127,12 +123,12 @@ def add(
 )  # fmt: skip
 @output_option
 @with_client
+@with_job
 def verify(
-    client: AdminClient,
+    job: JobOptions,
     server: Address,
     against: Address | None,
     tables: Sequence[str],
-    defaults_file: Path | None,
     source_defaults_file: Path | None,
     timeout: float,
     clear_mark: bool,
@@ -146,15 +142,12 @@ def verify(
     if clear_mark and against is not None:
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.cli.replicas_verify import EXIT_CODES, print_failure, print_verdict
         from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
         from kingbus_node.jobs.copies.verify.verdict import Outcome
     request = VerifyReplicaRequest(server, against, tables, timeout, clear_mark, source_defaults_file)
     try:
-        with running_job(
-            f"cannot compare {server}", client=client, defaults_file=defaults_file, again="Run the same command again"
-        ) as context:
+        with job.running(f"cannot compare {server}", again="Run the same command again") as context:
             result = verify_replica(context, request)
     except click.ClickException as error:
         print_failure(server, error.message, form)
@@ -175,7 +168,7 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     """
     status = client.status(disconnected=show_all)  # unlike the list of replicas, it names the silent nodes
     add_table = add_replicas if show_all else add_connected
-    show(cast("dict[str, object]", client.last_json)["replicas"], form, lambda _: add_table(Report(), status.replicas))
+    show(cast("dict[str, object]", client.last_json)["replicas"], form, add_table(Report(), status.replicas))
     if status.silent:
         click.echo(
             f"{text(', '.join(status.silent))} did not respond: replicas connected there are not shown", err=True

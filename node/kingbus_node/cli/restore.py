@@ -14,6 +14,7 @@ import click
 
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import DIR, FILE, archive_option, defaults_file_option, node_file_option
 from kingbus_node.cli.output import Format, output_option, print_result
 from kingbus_node.cli.table_option import table_option
@@ -80,7 +81,9 @@ _PORT: Final = 3307
     help="Write the SQL for the server to FILE, with a one-time account. The file is deleted when this command ends.",
 )
 @output_option
+@with_job
 def restore(
+    job: JobOptions,
     into: str | None,
     until: str | None,
     until_gtid: str | None,
@@ -91,11 +94,7 @@ def restore(
     backup: str | None,
     accept_differences: bool,
     connections: int,
-    dry_run: bool,
-    config: Path | None,
-    defaults_file: Path | None,
     listen: str | None,
-    archive: str | None,
     cache_dir: Path | None,
     old_dir: Path | None,
     sql: Path | None,
@@ -113,7 +112,7 @@ def restore(
 
     No running cluster is needed. Without a target, the restore ends where the archive does.
     """
-    if into is None and (skip_gtid or backup is not None or accept_differences or dry_run or defaults_file):
+    if into is None and (skip_gtid or backup is not None or accept_differences or job.dry_run or job.defaults_file):
         raise click.UsageError("--skip-gtid, --backup, --accept-differences, --dry-run and --defaults-file need --into")
     if into is None and (tables or connections):
         raise click.UsageError(f"{'--table' if tables else '--connections'} needs --into")
@@ -122,7 +121,6 @@ def restore(
     if sql is not None and os.path.lexists(sql):
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.cli.restore_into import print_plan, print_restore
         from kingbus_node.jobs.recovery.restore.job import (
             RestoreServerRequest,
@@ -145,7 +143,7 @@ def restore(
     if server is None:
         serving = ServeRequest(target, address or Address("0.0.0.0", _PORT), cache_dir, one_time_user=sql is not None)
         with (
-            running_job(config=config, archive=archive, again="Run the same command again") as context,
+            job.running(again="Run the same command again") as context,
             serve_restore(context, serving) as (recovery, statements),
         ):
             _show_serving(serving, recovery, statements, sql, form, context.observer)
@@ -154,10 +152,7 @@ def restore(
         backup, skip_gtid, accept_differences=accept_differences, tables=tables, connections=connections
     )
     request = RestoreServerRequest(server, target, choices, address, cache_dir)
-    with running_job(
-        config=config, archive=archive, defaults_file=defaults_file, dry_run=dry_run, again=request.how_to_continue,
-        script=False,
-    ) as context:  # fmt: skip
+    with job.running(again=request.how_to_continue, script=False) as context:
         result = restore_server(context, request, partial(print_plan, server, form))
     print_restore(server, form, result)
 

@@ -81,7 +81,7 @@ source.add_command(prepare_source)
 def show_source(client: AdminClient, form: Format) -> None:
     """Show the source's settings and replication status."""
     details = client.source()
-    show(client.last_json, form, lambda _: _report(details))
+    show(client.last_json, form, _report(details))
 
 
 @source.command("set")
@@ -113,7 +113,7 @@ def set_source(
     if not body:
         raise click.UsageError("give at least one setting to change")
     details = client.set_source(body)
-    show(client.last_json, form, lambda _: _report(details))
+    show(client.last_json, form, _report(details))
 
 
 @source.command("switch")
@@ -156,7 +156,7 @@ def switch_source(
     body = changes | {"endpoints": list(endpoints), "force": force, "accept_purged": accept_purged}
     body |= {"begin_anew": reset_log or begin_anew}
     details = client.switch_source(body)
-    show(client.last_json, form, lambda _: _report(details))
+    show(client.last_json, form, _report(details))
     if body["begin_anew"]:
         click.echo("The log was reset. Take a new backup: earlier ones restore only to before the reset.", err=True)
 
@@ -187,7 +187,7 @@ def start_source(client: AdminClient) -> None:
 def show_primary(client: AdminClient, form: Format) -> None:
     """Show the server that takes writes, whether it is protected, and the candidates for promotion."""
     primary = client.primary()
-    show(client.last_json, form, lambda _: _primary_report(primary))
+    show(client.last_json, form, _primary_report(primary))
 
 
 @source.command("promote")
@@ -212,7 +212,7 @@ def promote_source(
     """
     result = client.promote(server, accept_loss=accept_loss, dry_run=dry_run or print_sql)
     if not print_sql:
-        show(client.last_json, form, lambda _: _promotion_report(result))
+        show(client.last_json, form, _promotion_report(result))
     if result.already_done:
         new, old = text(result.to), text(result.former)
         advice = "To promote again, name a server." if server is None else "It is the source."

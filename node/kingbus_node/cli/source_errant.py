@@ -32,7 +32,7 @@ def list_errant(client: AdminClient, form: Format) -> None:
         for one in client.saved_errant()
     ]
     columns = ["ID", "Saved", "Server", "Transactions", "Where", "Dismissed"]
-    show(client.last_json, form, lambda _: Report().table(columns, rows))
+    show(client.last_json, form, Report().table(columns, rows))
 
 
 @errant.command("fetch")

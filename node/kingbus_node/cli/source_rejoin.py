@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.jobs.copies.fill_options import FillOptions
@@ -42,15 +42,13 @@ EXIT_CANNOT_REWIND: Final = 3
 @fill_options
 @output_option
 @with_client
+@with_job
 def rejoin_source(
-    client: AdminClient,
+    job: JobOptions,
     form: Format,
     server: str,
     rewind: bool,
     rebuild: bool,
-    yes: bool,
-    dry_run: bool,
-    defaults_file: Path | None,
     save_dir: Path | None,
     user: str | None,
     password_file: Path | None,
@@ -71,29 +69,28 @@ def rejoin_source(
         raise click.UsageError("the options that choose a copy, such as --from and --backup, need --rebuild")
     if (user is None) != (password_file is None):
         raise click.UsageError("--user and --password-file need each other")
-    if dry_run and form != "table":
+    if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     if rewind or rebuild:
         with needs_node_extra():
-            from kingbus_node.cli.job import running_job
             from kingbus_node.jobs.copies.inputs import read_account
             from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
         address, started = ServerAddress().convert(server, None, None), time.monotonic()
-        with running_job(address, client=client, defaults_file=defaults_file, dry_run=dry_run, yes=yes) as context:
+        with job.running(address) as context:
             account = None if user is None or password_file is None else read_account(user, password_file)
             outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir or Path(), rebuild))
         if form != "table":
             print_result(_as_json(address, outcome, time.monotonic() - started), form, "")
         exit_if_refused(outcome)
-        if form == "table" and not dry_run:
+        if form == "table" and not job.dry_run:
             click.echo(printable(outcome.describe(address)))
         return
-    if dry_run or defaults_file or save_dir or user or shared != FillOptions():
+    if job.dry_run or job.defaults_file or save_dir or user or shared != FillOptions():
         raise click.UsageError(
             "--dry-run, --defaults-file, --source-defaults-file, --accept-differences, --save-dir, --user and --node "
             "need --rewind or --rebuild"
         )
-    client.rejoin(server)
+    job.client.rejoin(server)
     if form != "table":
         print_result({"server": server, "action": "rejoined"}, form, "")
     click.echo(f"{server} is now a replica of the cluster.", err=True)

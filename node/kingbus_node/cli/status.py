@@ -76,7 +76,7 @@ def status(client: AdminClient, form: Format, watch: bool, check: bool, interval
 
 def _show(client: AdminClient, form: Format) -> None:
     current = client.status(disconnected=form == "table")  # JSON and YAML keep the API's default
-    show(client.last_json, form, lambda _: report(current))
+    show(client.last_json, form, report(current))
 
 
 def _check(client: AdminClient, form: Format) -> NoReturn:

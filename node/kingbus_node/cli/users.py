@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.binlog.table_names import with_database
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text
 
@@ -64,8 +64,9 @@ def users() -> None:
 @_dry_run_option
 @output_option
 @with_client
+@with_job
 def add_user(
-    client: AdminClient,
+    job: JobOptions,
     name: str,
     include: Sequence[str],
     exclude: Sequence[str],
@@ -77,9 +78,6 @@ def add_user(
     uncompress_events: bool,
     password_file: Path | None,
     replace: bool,
-    directory: Path,
-    defaults_file: Path | None,
-    dry_run: bool,
     form: Format,
 ) -> None:
     """Add a user to all nodes, and with --query-as its account to the source.
@@ -88,7 +86,6 @@ def add_user(
     interruption, or to extend the account's grants to new tables. Only --query-as needs an administrator's login.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.users import changes
         from kingbus_node.jobs.changes.users.entries import READER_PRIVILEGES, UserOptions
         from kingbus_node.serve.sql.privileges import Privilege, privileges_of
@@ -102,11 +99,9 @@ def add_user(
     tables = _table_filter(include, exclude, views_and_triggers=not no_views_and_triggers)
     options = UserOptions(granted, require_tls, uncompress_events, tables, query_as)
     request = changes.AddUserRequest(name, options, password_file, query_as_password_file, replace)
-    with running_job(
-        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
-    ) as context:
+    with job.running("the source") as context:
         file = changes.add_user(context, request).password_file
-    if not dry_run:
+    if not job.dry_run:
         message = f"The nodes have the user {name}. Its password is in {file}."
         print_result({"user": name, "password_file": str(file), "query_as": query_as}, form, printable(message))
 
@@ -136,42 +131,32 @@ def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_t
 @_dry_run_option
 @output_option
 @with_client
-def remove_user(
-    client: AdminClient,
-    name: str,
-    force: bool,
-    directory: Path,
-    defaults_file: Path | None,
-    dry_run: bool,
-    form: Format,
-) -> None:
+@with_job
+def remove_user(job: JobOptions, name: str, force: bool, form: Format) -> None:
     """Remove a user from all nodes, and end its connections.
 
     If `kingbus users add` has created its account on the source, and no other user has that account, it is dropped.
     """
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.users import changes
-    with running_job(
-        "the source", client=client, directory=directory, defaults_file=defaults_file, dry_run=dry_run
-    ) as context:
+    with job.running("the source") as context:
         account = changes.remove_user(context, changes.RemoveUserRequest(name, force)).dropped_account
-    if not dry_run:
+    if not job.dry_run:
         print_result({"user": name, "dropped_account": account}, form, printable(f"Removed the user {name}."))
 
 
 @users.command("list")
 @directory_option
 @output_option
-def list_users(directory: Path, form: Format) -> None:
+@with_job
+def list_users(job: JobOptions, form: Format) -> None:
     """List the users in the cluster's directory, with their filters and their accounts on the source."""
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.users.entries import ClusterUsers
-    with running_job(directory=directory) as context:
+    with job.running() as context:
         listed = ClusterUsers(context.cluster.files()).users.values()
     columns = ("name", "include", "exclude", "query as", "privileges", "options")
-    show([_describe(user) for user in listed], form, lambda _: Report().table(columns, [_row(user) for user in listed]))
+    show([_describe(user) for user in listed], form, Report().table(columns, [_row(user) for user in listed]))
 
 
 def _describe(user: User) -> dict[str, object]:

@@ -33,7 +33,7 @@ def verify(context: click.Context, client: AdminClient, form: Format, repair: bo
             repaired = client.repair(segment, _LINE_SECONDS)
             click.echo(f"{text(segment)}: fetched from {text(repaired.source)}", err=True)
         report = _run_verify(client)
-    show(client.last_json, form, lambda _: _report(report))
+    show(client.last_json, form, _report(report))
     if report.damages:
         context.exit(1)
 

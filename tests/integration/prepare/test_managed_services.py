@@ -73,7 +73,7 @@ def test_azure_gets_its_server_parameters_and_is_refused_failover(pool):
     before = state(source)
     for options in ("--candidate 127.0.0.1:1", "--failover manual"):  # the refusal comes before any other login
         assert "Azure Database for MySQL allows that to no account" in run_prepare(endpoint.port, options, code=1)
-    assert "On a managed service no account may" in run_prepare(source.port, "--failover manual", code=1)
+    assert "On a provider's server no account may" in run_prepare(source.port, "--failover manual", code=1)
     assert state(source) == before
 
     output = run_prepare(endpoint.port, "--gtids", code=WORK_LEFT)

@@ -19,6 +19,7 @@ from kingbus_node.cli.binlogs.search import search
 from kingbus_node.cli.binlogs.undo import undo
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions
 from kingbus_node.cli.output import (
     Format,
     Report,
@@ -61,7 +62,7 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     left this node's disk.
     """
     files = client.binlogs(seconds=None)
-    show(client.last_json, form, lambda _: _binlogs_report(files))
+    show(client.last_json, form, _binlogs_report(files))
     if unknown := sum(file.archived and file.last_time is None for file in files):
         click.echo(
             f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
@@ -153,18 +154,18 @@ def purge(
         click.echo(f"Files that ended before {utc(until)}:", err=True)  # reveals a wrong time zone
     if keep_archived:
         freed = _free_disk(client, to, until, dry_run=dry_run)
-        show(client.last_json, form, lambda _: _freed_report(freed, dry_run=dry_run))
+        show(client.last_json, form, _freed_report(freed, dry_run=dry_run))
         return
     if dry_run or prompts:
         plan = client.purge(to, until, dry_run=True)
         if dry_run or not plan.files:
-            show(client.last_json, form, lambda _: _plan_report(plan))
+            show(client.last_json, form, _plan_report(plan))
             return
         click.echo(_plan_report(plan).plain, err=True)
         click.confirm("Purge them?", abort=True, err=True)
         to, until = plan.oldest, None  # only what was confirmed, even if a replica has disconnected since
     result = client.purge(to, until)
-    show(client.last_json, form, lambda _: _purged_report(result))
+    show(client.last_json, form, _purged_report(result))
     if not prompts and (result.cut_off or result.silent):
         click.echo(_add_affected(Report(), result).plain, err=True)
 
@@ -306,11 +307,10 @@ def export(
 
 def _export_transactions(client: AdminClient, form: Format, gtids: str | None, target: str, overwrite: bool) -> None:
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.recovery.export import ExportRequest, InvalidGtidsError, export_transactions
     request = ExportRequest(gtids, sys.stdout.buffer if target == "-" else Path(target), overwrite)
     try:
-        with running_job(client=client) as context, interruptible():
+        with JobOptions(client).running() as context, interruptible():
             result = export_transactions(context, request)
     except InvalidGtidsError as error:
         raise click.BadParameter(str(error), param_hint="--gtids") from error

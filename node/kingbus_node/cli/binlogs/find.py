@@ -57,7 +57,7 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
         "GTID": text(found.gtid),
         "Time": exact_utc(committed),
     }
-    show({name: getattr(found, name) for name in _FIELDS}, form, lambda _: Report().pairs(rows))
+    show({name: getattr(found, name) for name in _FIELDS}, form, Report().pairs(rows))
     if form == "table":
         click.echo(f"\n{printable(_mysqlbinlog_command(found, urlsplit(client.url).hostname or '', end))}")
 

@@ -5,16 +5,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 from click.core import ParameterSource
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.binlog.table_names import ChangeKind, TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, archive_option, default_directory
 from kingbus_node.cli.output import printable, size, utc
 from kingbus_node.cli.table_option import table_option
@@ -54,8 +53,9 @@ _SECOND: Final = 1_000_000
     help="The output format.",
 )  # fmt: skip
 @with_client
+@with_job
 def search(
-    client: AdminClient,
+    job: JobOptions,
     form: str,
     tables: Sequence[str],
     kinds: Sequence[str],
@@ -64,8 +64,6 @@ def search(
     min_rows: int,
     rows: bool,
     from_archive: bool,
-    config: Path | None,
-    archive: str | None,
 ) -> None:
     """List the transactions that changed a table, oldest first, with the GTID for kingbus binlogs undo.
 
@@ -75,21 +73,24 @@ def search(
     A time without a zone is in this machine's time zone. The output shows all times in UTC. ROWS is ? if the binlog has
     the statement instead of its rows. The command exits with 1 if part of the range could not be searched.
     """
-    choosing = {"--config": config is not None, "--from-archive": from_archive, "--archive": archive is not None}
+    choosing = {
+        "--config": job.config is not None,
+        "--from-archive": from_archive,
+        "--archive": job.archive is not None,
+    }
     option = next((name for name, is_given in choosing.items() if is_given), None)
     if option:
         _check_archive_option(option)
     patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]  # binlogs lack lower_case_table_names
     since, end = (None if at is None else round(at * _SECOND) for at in parse_range(when, until))
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.recovery.search.job import SearchRequest, search_binlogs
         from kingbus_node.jobs.recovery.search.model import Criteria
         from kingbus_node.jobs.recovery.search.spool import Spool
     criteria = Criteria(patterns, frozenset(map(ChangeKind, kinds or ChangeKind)), since, end, min_rows)
     try:
         with (
-            running_job(client=client, config=config, archive=archive) as context,
+            job.running() as context,
             interruptible(),
             closing(Spool()) if rows else nullcontext() as spool,
         ):

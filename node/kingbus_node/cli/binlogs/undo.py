@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.binlog.table_names import TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.cli.table_option import table_option
@@ -53,19 +53,17 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @output_option
 @with_client
+@with_job
 def undo(
-    client: AdminClient,
+    job: JobOptions,
     form: Format,
     transactions: Sequence[str],
     tables: Sequence[str],
-    defaults_file: Path | None,
     source: Address | None,
     skip_conflicts: bool,
     save_dir: Path,
     accept_cascades: bool,
     batch_rows: int,
-    dry_run: bool,
-    yes: bool,
 ) -> None:
     """Take transactions back on the source, from the binlog alone. Later work survives.
 
@@ -74,23 +72,20 @@ def undo(
 
     It exits with 3 if the binlog cannot give the rows back, and with 4 if later work conflicts with the undo.
     """
-    if dry_run and form != "table":
+    if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it takes no --output")
     patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
         from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest
     request = UndoRequest(transactions, source, patterns, save_dir, batch_rows, skip_conflicts, accept_cascades)
     started = time.monotonic()
-    with running_job(
-        source or "the source", client=client, defaults_file=defaults_file, dry_run=dry_run, yes=yes
-    ) as context:
+    with job.running(source or "the source") as context:
         try:
             result = undo_transactions(context, request)
         except TransactionNameError as error:
             raise click.BadParameter(printable(str(error)), param_hint="GTID") from error
-        if dry_run and result.failure is None and result.is_finished:
+        if job.dry_run and result.failure is None and result.is_finished:
             context.observer.note(_summary(result))
     if form != "table":
         print_result(_fields(result) | {"seconds": round(time.monotonic() - started, 3)}, form, "")
@@ -99,7 +94,7 @@ def undo(
         done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""
         click.ClickException(printable(f"{result.failure}{done}")).show()
         raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
-    if form == "table" and not dry_run:
+    if form == "table" and not job.dry_run:
         click.echo(printable(_summary(result)))
 
 

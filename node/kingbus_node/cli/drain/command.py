@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import NoResponseError
 from kingbus_node.api.failover import DrainResult
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain import hooks
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import Duration, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, Report, numbered, output_option, show
 from kingbus_node.util.addresses import Address
@@ -51,14 +50,9 @@ _STATES: Final = {
 @defaults_file_option
 @output_option
 @with_client
+@with_job
 def drain_server(
-    client: AdminClient,
-    form: Format,
-    server: Address | None,
-    undo: bool,
-    printed: str | None,
-    wait: float,
-    defaults_file: Path | None,
+    job: JobOptions, form: Format, server: Address | None, undo: bool, printed: str | None, wait: float
 ) -> None:
     """Prepare a server for its shutdown: switch over if it is the source and a candidate is ready, and fence it.
 
@@ -74,21 +68,20 @@ def drain_server(
         raise click.UsageError("give the server's HOST:PORT, or --print")
     primary, failure = None, ""
     try:  # this needs neither the node extra nor a login
-        primary = client.primary()
+        primary = job.client.primary()
         if primary.managed:
-            drained = client.drain(str(server), _LEADER_TIMEOUT, undo=undo)
-            show(client.last_json, form, lambda _: _report(drained))
+            drained = job.client.drain(str(server), _LEADER_TIMEOUT, undo=undo)
+            show(job.client.last_json, form, _report(drained))
             return
     except NoResponseError as error:
         if undo:  # only the leader knows whether the server may take clients
             raise
         failure = str(error)
     with needs_node_extra():
-        from kingbus_node.cli.job import running_job
         from kingbus_node.jobs.changes.drain import DirectDrainRequest, drain_directly
-    with running_job(server, client=client, defaults_file=defaults_file) as context, interruptible():
+    with job.running(server) as context, interruptible():
         result = drain_directly(context, DirectDrainRequest(server, undo, wait, primary, failure))
-    show(asdict(result), form, lambda _: _report(result))
+    show(asdict(result), form, _report(result))
 
 
 def _report(result: DrainResult | DirectDrainResult) -> Report:

@@ -30,7 +30,7 @@ class ServerPlan:
     """The changes that the source or a candidate needs. Methods raise ServerError.
 
     `variables`, `identity`, `access` and `channels` are the facts from before any change. `group`: the group that it is
-    in at present. `provider`: the managed service that runs it, if that is a known one.
+    in at present. `provider`: the provider that runs it, if that is a known one.
 
     `persist`: the settings to change now. `option_lines`: those that need my.cnf and a restart. `todo`: other work that
     is left to the DBA, each to follow the server's name.

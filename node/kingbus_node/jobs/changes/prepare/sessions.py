@@ -88,7 +88,7 @@ def _log_in(login: Login, address: Address, observer: Observer, *, failover: boo
             raise
         problem = f"failover changes a server's settings and replication, which {login.user} may not do on {address}"
         if management.provider is None:
-            remedy = f"On a managed service no account may, so {_WITHOUT_FAILOVER}. On your own server: {error}"
+            remedy = f"On a provider's server no account may, so {_WITHOUT_FAILOVER}. On your own server: {error}"
         else:
             remedy = f"{management.provider} allows that to no account, and fails over by itself: {_WITHOUT_FAILOVER}"
         raise OperationError(f"{problem}. Nothing was changed. {remedy}", Reason.PRIVILEGES) from error

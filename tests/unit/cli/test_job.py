@@ -7,7 +7,7 @@ import signal
 import click
 import pytest
 
-from kingbus_node.cli.job import provisioning
+from kingbus_node.cli.job import JobOptions
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.util import logging_setup
 
@@ -17,7 +17,7 @@ def test_tool_that_fails_after_ctrl_c_counts_as_interrupted(monkeypatch, signals
     monkeypatch.setattr(logging_setup, "configure", lambda *_: None)  # it would outlast this test
 
     def command():
-        with provisioning("db1:3306", dry_run=False):
+        with JobOptions().running("db1:3306"):
             for number in signals:
                 signal.raise_signal(number)
             raise OperationError("mysqldump was killed by signal 2", Reason.LOAD)
