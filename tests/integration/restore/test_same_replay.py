@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from contextlib import closing
 from functools import partial
@@ -98,7 +99,9 @@ def test_restore_keeps_the_sources_times_and_names_what_it_cannot_make_equal(tok
     named = [f"  app.item where id = 2, by {tokyo.sale}"]
     assert [line for line in done.stdout.splitlines() if "app.item" in line] == named
     assert server.sql("SHOW DATABASES LIKE 'kingbus%'") == []
-    assert tokyo.cli(server, "--skip-gtid", tokyo.mistake, check=False).returncode == 1
+    again = tokyo.cli(server, "--skip-gtid", tokyo.mistake, "-o", "json", check=False)
+    assert again.returncode == 1
+    assert json.loads(again.stdout)["kept_rows"] == [{"table": "app.item", "key": "id = 2", "gtid": tokyo.sale}]
     assert named[0] in tokyo.cli(server, "--skip-gtid", tokyo.mistake, "--accept-differences").stdout
 
 

@@ -32,9 +32,10 @@ from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli.app import main
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName, Part, digest, only_tables
+from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.jobs.copies.backups import as_dump
 from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.loading.outline import DumpOutline
@@ -202,6 +203,19 @@ def test_commands_take_the_archive_from_the_clusters_directory(make, tmp_path: P
     pruned = {"deleted": [old], "deleted_unfinished": [], "kept": 1, "usable": 1}
     assert json.loads(run("backup", "prune", "--keep=1", "--dry-run")) == pruned | {"dry_run": True}
     assert json.loads(run("backup", "prune", "--keep=1")) == pruned | {"dry_run": False}
+
+
+def test_serving_restore_prints_one_json_document(make, monkeypatch) -> None:
+    def interrupt(*_: object) -> None:
+        raise OperationError("interrupted", Reason.INTERRUPTED)
+
+    monkeypatch.setattr("kingbus_node.cli.job.Progress.check_interrupt", interrupt)
+    archive, port = make(), ReservedPort()
+    result = archive.run("restore", "--listen", f"127.0.0.1:{port.number}", "-o", "json")
+    assert result.exit_code == 0, result.output
+    shown = json.loads(result.stdout)
+    assert (shown["listen"], shown["sql_file"]) == (f"127.0.0.1:{port.number}", None)
+    assert shown["target"] in shown["sql"]
 
 
 def test_command_needs_the_server_that_it_backs_up(make) -> None:
