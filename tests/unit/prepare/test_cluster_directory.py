@@ -146,6 +146,11 @@ def test_hosts_need_nothing_outside_their_directories(cluster, tmp_path):
         (["sed -i /scrub/d a/kingbus.yaml", "sed -i s/1d/3d/ kingbus.yaml"], ["3d", None, "3d", "3d"]),
         (["sed -i /scrub/d kingbus.yaml"], [None, None, None, None]),
         (["echo 'storage: {scrub: 2d}' >> a/kingbus.yaml"], ["1d", "2d", "1d", "1d"]),
+        (["echo 'storage: {scrub: 2d}' >> a/kingbus.yaml; sed -i s/1d/3d/ kingbus.yaml"], ["3d", "2d", "3d", "3d"]),
+        (
+            ["sed -i /scrub/d kingbus.yaml", "echo 'storage: {scrub: 2d}' | tee -a {.,a}/k*; sed -i s/2d/3d/ a/k*"],
+            ["2d", "3d", "2d", "2d"],
+        ),
         (["echo '{extends: shared.yaml, node: {name: a}}' > a/kingbus.yaml; sed -i s/1d/2d/ kingbus.yaml"], ["2d"] * 4),
         (["sed -i s/1d/2d/ a/kingbus.yaml; echo { > a/.apply/copied.json"], ["1d", "2d", "1d", "1d"]),
     ],

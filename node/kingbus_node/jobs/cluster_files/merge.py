@@ -68,6 +68,8 @@ class _Items(Generic[_Value]):
         owners = [host for host, digest in found.items() if digest not in self.known[host][item]]
         owners = [host for host in owners if found[host] != shared or (shared and not is_common)]
         conflicts = [host for host in owners if is_common and {_OWN, shared}.isdisjoint(self.known[host][item])]
+        if len(owners) < len(found):  # a new item, and beside it an exception for some hosts
+            conflicts = [host for host in conflicts if self.known[host][item] != [_ABSENT]]
         self.conflicts += ((host, item) for host in conflicts)
         if is_common and owners and not conflicts:
             digests = list(found.values())
@@ -147,6 +149,8 @@ class Merge:
             extends = found.pop(EXTENDS, None) is not None
             settings.add_host(host, found, None if extends else self._records[host].get("settings"), extends=extends)
         for key in dict.fromkeys(key for found in (self._stored, *written.values()) for key in found):
+            for host in self._unwritten:  # only a script that means to override the shared file writes it that way
+                settings.known[host][key].append(_OWN)
             settings.merge(key, is_common=not layout.is_own(key), by_majority=self._is_first)
         for host in self._hosts:
             merged = settings.of(host, settings.shared)
@@ -176,8 +180,9 @@ class Merge:
             if (content := _read(top / name)) is not None:
                 files.shared[name] = content
             for host in self._hosts:
-                if name in self._links[host] or name not in named[host]:  # it has not left that file out
-                    files.known[host][name].append(_ABSENT)
+                known = files.known[host][name]
+                if _ABSENT not in known and (name in self._links[host] or name not in named[host]):
+                    known.append(_ABSENT)  # it has not left that file out
             is_common = name in common and Path(name).parts[0] not in reserved
             files.merge(name, is_common=is_common, by_majority=self._is_first or content is None)
 
