@@ -41,14 +41,14 @@ class AdminClient(AdminConnection):
         return [self._typed(kind, item) for item in self._typed(list, response)]
 
     def _command(self, method: str, path: str, body: Mapping[str, object] | None = None) -> object:
-        return self.send(method, path, body, COMMAND_TIMEOUT)
+        return self._send(method, path, body, COMMAND_TIMEOUT)
 
     # The cluster
 
     def status(self, *, local: bool = False, disconnected: bool = False) -> Status:
         """`local`: ask no other node. `disconnected`: list disconnected replicas too."""
         query = urlencode({name: "true" for name, is_set in (("local", local), ("all", disconnected)) if is_set})
-        return self._typed(Status, self.get(f"/v1/status?{query}".removesuffix("?")))
+        return self._typed(Status, self._get(f"/v1/status?{query}".removesuffix("?")))
 
     def bootstrap(
         self,
@@ -85,10 +85,10 @@ class AdminClient(AdminConnection):
         return None
 
     def reload_config(self) -> ConfigStatus:
-        return self._typed(ConfigStatus, self.send("POST", "/v1/config/reload"))
+        return self._typed(ConfigStatus, self._send("POST", "/v1/config/reload"))
 
     def members(self) -> Sequence[Member]:
-        return self._list(Member, self.get("/v1/members"))
+        return self._list(Member, self._get("/v1/members"))
 
     def add_member(self, address: str, name: str, role: str, priority: int) -> Sequence[Member]:
         body = {"address": address, "name": name, "role": role, "priority": priority}
@@ -104,7 +104,7 @@ class AdminClient(AdminConnection):
     # The source, and the managed servers
 
     def source(self) -> SourceDetails:
-        return self._typed(SourceDetails, self.get("/v1/source"))
+        return self._typed(SourceDetails, self._get("/v1/source"))
 
     def set_source(self, changes: Mapping[str, object]) -> SourceDetails:
         return self._typed(SourceDetails, self._command("PUT", "/v1/source", changes))
@@ -119,12 +119,12 @@ class AdminClient(AdminConnection):
         self._command("POST", "/v1/source/start")
 
     def primary(self) -> Primary:
-        return self._typed(Primary, self.get("/v1/source/primary"))
+        return self._typed(Primary, self._get("/v1/source/primary"))
 
     def can_route(self) -> bool:
         """Return whether the node's release has the route by which a load balancer chooses the source."""
         try:
-            self.send("GET", "/route")
+            self._send("GET", "/route")
         except RefusedError as error:
             return error.status != HTTPStatus.NOT_FOUND
         return True
@@ -136,7 +136,7 @@ class AdminClient(AdminConnection):
     def drain(self, server: str, seconds: float, *, undo: bool = False) -> DrainResult:
         """`seconds` is the timeout."""
         return self._typed(
-            DrainResult, self.send("POST", "/v1/source/drain", {"server": server, "undo": undo}, seconds)
+            DrainResult, self._send("POST", "/v1/source/drain", {"server": server, "undo": undo}, seconds)
         )
 
     def rejoin(self, server: str, *, provisioning: bool = False) -> None:
@@ -151,13 +151,13 @@ class AdminClient(AdminConnection):
 
     def saved_errant(self) -> Sequence[SavedErrant]:
         """Return this part of the status, to which `last_json` is reduced too."""
-        self.last_json = self._typed(dict, self.get("/v1/status?local=true")).get("saved_errant")
+        self.last_json = self._typed(dict, self._get("/v1/status?local=true")).get("saved_errant")
         if self.last_json is None:
             raise AdminError("this node is of an earlier release: name another one with --admin")
         return self._list(SavedErrant, self.last_json)
 
     def download_errant(self, file_id: str) -> Download:
-        return self.stream(f"/v1/source/errant/{_segment(file_id)}", COMMAND_TIMEOUT)
+        return self._stream(f"/v1/source/errant/{_segment(file_id)}", COMMAND_TIMEOUT)
 
     def dismiss_errant(self, file_id: str) -> None:
         self._command("POST", f"/v1/source/errant/{_segment(file_id)}/dismiss")
@@ -165,13 +165,13 @@ class AdminClient(AdminConnection):
     # Replicas
 
     def serving(self) -> Serving:
-        return self._typed(Serving, self.get("/v1/serving"))
+        return self._typed(Serving, self._get("/v1/serving"))
 
     def disconnect_replica(self, replica: str) -> None:
-        self.send("DELETE", f"/v1/replicas/{_segment(replica)}")
+        self._send("DELETE", f"/v1/replicas/{_segment(replica)}")
 
     def forget_replica(self, replica: str) -> None:
-        self.send("DELETE", f"/v1/replicas/{_segment(replica)}?away=true")
+        self._send("DELETE", f"/v1/replicas/{_segment(replica)}?away=true")
 
     def forget_filtered(self, replica: str) -> None:
         self._command("DELETE", f"/v1/replicas/{_segment(replica)}/filtered")
@@ -180,7 +180,7 @@ class AdminClient(AdminConnection):
 
     def binlogs(self, seconds: float | None = COMMAND_TIMEOUT) -> Sequence[Binlog]:
         """`seconds` is the timeout. None selects the client's own, which gives up sooner on a node that hangs."""
-        return self._list(Binlog, self.get("/v1/binlogs", seconds))
+        return self._list(Binlog, self._get("/v1/binlogs", seconds))
 
     def find_gtid(self, gtid: str) -> BinlogPosition:
         return self._find({"gtid": gtid})
@@ -192,11 +192,11 @@ class AdminClient(AdminConnection):
 
     def _find(self, query: Mapping[str, object]) -> BinlogPosition:
         path = f"/v1/binlogs/find?{urlencode(query, quote_via=quote)}"
-        return self._typed(BinlogPosition, self.get(path, COMMAND_TIMEOUT))
+        return self._typed(BinlogPosition, self._get(path, COMMAND_TIMEOUT))
 
     def download_binlog(self, file: str, start: int = 4, seconds: float | None = COMMAND_TIMEOUT) -> Download:
         """Download a file's header, and its events from the position `start` on. `seconds` is as for `binlogs`."""
-        return self.stream(f"/v1/binlogs/{_segment(file)}" + ("" if start == 4 else f"?from={start}"), seconds)
+        return self._stream(f"/v1/binlogs/{_segment(file)}" + ("" if start == 4 else f"?from={start}"), seconds)
 
     def purge(
         self, to: str | None, before: float | None, *, dry_run: bool = False, keep_archived: bool = False
@@ -208,7 +208,7 @@ class AdminClient(AdminConnection):
     def verify_log(self, seconds: float, progress: Callable[[int, int], None]) -> verification.Report:
         """Call `progress` with the checked and the total bytes. `seconds` is the timeout between two calls."""
         report = None
-        for line in self.lines("POST", "/v1/verify", seconds):
+        for line in self._lines("POST", "/v1/verify", seconds):
             match line:
                 case {"checked": int(checked), "total": int(total)}:
                     progress(checked, total)
@@ -221,10 +221,10 @@ class AdminClient(AdminConnection):
         return self._typed(verification.Report, report)
 
     def repair(self, segment: str, seconds: float) -> RepairResult:
-        return self._typed(RepairResult, self.send("POST", "/v1/verify/mend", {"segment": segment}, seconds))
+        return self._typed(RepairResult, self._send("POST", "/v1/verify/mend", {"segment": segment}, seconds))
 
     def archive(self) -> ArchiveStatus:
-        return self._typed(ArchiveStatus, self.get("/v1/archive"))
+        return self._typed(ArchiveStatus, self._get("/v1/archive"))
 
 
 def _segment(name: str) -> str:

@@ -99,7 +99,7 @@ class AdminConnection:
         """Use only the first node, for a command that concerns one node and not the cluster."""
         del self._urls[1:]
 
-    def get(self, path: str, seconds: float | None = None) -> object:
+    def _get(self, path: str, seconds: float | None = None) -> object:
         """Return the parsed JSON response of ``GET path``. ``seconds`` is the timeout."""
         body = self._request("GET", path, seconds=seconds)
         try:
@@ -110,7 +110,7 @@ class AdminConnection:
             self._display.warn(self.stale)
         return self.last_json
 
-    def send(
+    def _send(
         self, method: str, path: str, body: Mapping[str, object] | None = None, seconds: float | None = None
     ) -> object:
         """Send a command, and return its parsed JSON response or None. ``seconds`` is the timeout."""
@@ -119,7 +119,7 @@ class AdminConnection:
         return self.last_json
 
     @contextlib.contextmanager
-    def stream(self, path: str, seconds: float | None = None) -> Iterator[Callable[[int], bytes]]:
+    def _stream(self, path: str, seconds: float | None = None) -> Iterator[Callable[[int], bytes]]:
         """Request ``GET path``, and yield a function that reads up to n bytes of the response, or b"" at its end."""
         with self._open("GET", path, None, seconds) as response:
 
@@ -129,7 +129,7 @@ class AdminConnection:
 
             yield read
 
-    def lines(self, method: str, path: str, seconds: float) -> Iterator[object]:
+    def _lines(self, method: str, path: str, seconds: float) -> Iterator[object]:
         """Yield the values of a JSON-lines response as they arrive. ``seconds`` is the timeout for each line."""
         with self._open(method, path, None, seconds) as response, self._reading(path):
             yield from map(json.loads, response)

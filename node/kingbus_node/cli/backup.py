@@ -18,10 +18,10 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
-    DIR,
     FILE,
     ServerAddress,
     archive_option,
+    cache_dir_option,
     defaults_file_option,
     node_file_option,
 )
@@ -29,6 +29,7 @@ from kingbus_node.cli.output import (
     Format,
     Report,
     output_option,
+    print_data,
     print_result,
     printable,
     seconds,
@@ -194,12 +195,7 @@ def _verified(item: ListedBackup) -> str:
     help="The address to serve the binlogs on. By default, a free port that the server can reach.",
 )
 @archive_option
-@click.option(
-    "--cache-dir",
-    metavar="DIR",
-    type=DIR,
-    help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
-)
+@cache_dir_option
 @output_option
 @with_job
 def verify(
@@ -260,8 +256,7 @@ def fetch(job: JobOptions, backup_id: str, file: Path | None, form: Format) -> N
         else:
             with whole_file(file) as out:
                 out.writelines(chunks)
-            if form != "table":
-                print_result({"id": backup_id, "file": str(file), "bytes": file.stat().st_size}, form, "")
+            print_data({"id": backup_id, "file": str(file), "bytes": file.stat().st_size}, form)
 
 
 @backup.command()

@@ -5,8 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from pathlib import Path
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import click
 from click.core import ParameterSource
@@ -55,18 +54,12 @@ def with_client(command: Callable[_P, _R]) -> Callable[..., _R]:
     @functools.wraps(command)
     def wrapped(context: click.Context, /, **options: object) -> _R:
         root = context.find_root()
-        given: dict[str, object] = {}
+        given: dict[str, Any] = {}
         for name in ("url", "token_file", "ca_file"):
             value = options.pop(name)
             own, parent = context.get_parameter_source(name), root.get_parameter_source(name)
             given[name] = root.params[name] if parent is _TYPED and own is not _TYPED else value
-        token_file, ca_file = given["token_file"], given["ca_file"]
-        client = AdminClient(
-            _urls(str(given["url"])),
-            token_file if isinstance(token_file, Path) else None,
-            ca_file if isinstance(ca_file, Path) else None,
-            display=_Terminal(),
-        )
+        client = AdminClient(_urls(given["url"]), given["token_file"], given["ca_file"], display=_Terminal())
         return context.invoke(command, client=client, **options)
 
     return wrapped

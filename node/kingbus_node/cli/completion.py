@@ -20,6 +20,5 @@ def completion(context: click.Context, shell: str) -> None:
     ~/.config/fish/config.fish  kingbus completion fish | source
     """
     found = get_completion_class(shell)
-    if found is None:
-        raise click.ClickException(f"there is no completion for {shell}")
+    assert found is not None  # click has these three
     click.echo(found(context.find_root().command, {}, "kingbus", "_KINGBUS_COMPLETE").source())

@@ -11,7 +11,7 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import directory_option
-from kingbus_node.cli.output import Format, output_option, print_result
+from kingbus_node.cli.output import Format, output_option, print_data
 from kingbus_node.cli.prepare import WORK_LEFT
 
 
@@ -41,7 +41,6 @@ def apply_config(
     request = RolloutOptions(hosts, start=start, overwrite=overwrite, from_script=keep_layout, edited=True)
     with job.running(job.directory, script=form == "table") as context:
         result = apply_files(context, request)
-    if form != "table":
-        print_result(asdict(result), form, "")
+    print_data(asdict(result), form)
     if result.work_left:
         sys.exit(WORK_LEFT)

@@ -61,6 +61,6 @@ def contains(context: click.Context, a: str, b: str, form: Format) -> None:
     """Check whether GTID set A contains all of set B. Exit with 0 if it does, and with 1 if not."""
     with needs_node_extra():
         from kingbus_node.cli import gtid_sets
-    found = gtid_sets.contains(a, b)
+    found = not gtid_sets.subtract(b, a)
     print_result({"contains": found}, form, text(found))
     context.exit(0 if found else 1)

@@ -24,11 +24,6 @@ def subtract(a: str, b: str) -> str:
     return ",".join(str(gtid) for gtid in left.position().values() if not other.reaches(gtid))
 
 
-def contains(a: str, b: str) -> bool:
-    """Return whether `a` contains all of `b`. Raises UsageError."""
-    return not subtract(b, a)
-
-
 def _parse(text: str) -> GtidSet | MariadbState:
     """Parse a set of either flavor, also with the escaped newlines of ``mysql -N``. An empty set is MySQL's."""
     text = normalize_gtids(text)

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import math
 import os
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import click
 
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.units import UnitError, format_duration, parse_duration
 
-_DIRECTORY: Final = "cluster"
+_Command = TypeVar("_Command", bound=Callable[..., object])
+
+DIRECTORY: Final = "cluster"
 _DIRECTORY_VARIABLE: Final = "KINGBUS_CLUSTER_DIR"
 
 FILE: Final = click.Path(dir_okay=False, path_type=Path)
@@ -22,7 +25,7 @@ directory_option = click.option(
     "--to",
     "directory",
     envvar=_DIRECTORY_VARIABLE,
-    default=_DIRECTORY,
+    default=DIRECTORY,
     show_default=True,
     metavar="DIR",
     type=DIR,
@@ -31,6 +34,12 @@ directory_option = click.option(
 """For commands that change a running cluster. Those that create a directory must not take it from the environment."""
 archive_option = click.option(
     "--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters."
+)
+cache_dir_option = click.option(
+    "--cache-dir",
+    metavar="DIR",
+    type=DIR,
+    help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
 )
 defaults_file_option = click.option(
     "--defaults-file",
@@ -75,7 +84,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
 
 def default_directory() -> Path:
     """Return the cluster's directory, for a command that is not given one."""
-    return Path(os.environ.get(_DIRECTORY_VARIABLE) or _DIRECTORY)
+    return Path(os.environ.get(_DIRECTORY_VARIABLE) or DIRECTORY)
 
 
 def _require_cluster(ctx: click.Context, param: click.Parameter, path: Path | None) -> Path | None:
@@ -92,3 +101,22 @@ node_file_option = click.option(
     help="A node's configuration file, for its archive settings. By default, those in the cluster's directory.",
 )
 """Passes the file, or None, to the command as ``config``, which `job.with_job` takes."""
+
+
+def table_option(purpose: str) -> Callable[[_Command], _Command]:
+    """Return a decorator that passes valid patterns to the command as ``tables``. `purpose` begins the help."""
+    forms = "shop.orders, 'shop.*', or orders in any database. * is the only wildcard. Repeatable."
+    return click.option(
+        "--table", "tables", metavar="PATTERN", multiple=True, callback=_check_patterns, help=f"{purpose}: {forms}"
+    )
+
+
+def _check_patterns(_context: click.Context, _option: click.Parameter, patterns: Sequence[str]) -> Sequence[str]:
+    from kingbus_node.binlog.table_names import split_pattern
+
+    try:
+        for pattern in patterns:
+            split_pattern(pattern)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+    return patterns

@@ -129,8 +129,8 @@ class Report:
         return "\n".join(text for _, text in self._parts)
 
 
-def show(response: object, form: Format, report: Report) -> None:
-    """Print ``response`` in the requested format. ``report`` is its table form."""
+def print_data(response: object, form: Format) -> None:
+    """Print `response` as JSON or YAML. For the table format, print nothing."""
     if form == "json":
         click.echo(as_json(response, indent=2))
     elif form == "yaml":
@@ -140,12 +140,16 @@ def show(response: object, form: Format, report: Report) -> None:
         if printable(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
             printed = yaml.safe_dump(response, sort_keys=False)
         click.echo(printed, nl=False)
+
+
+def show(response: object, form: Format, report: Report) -> None:
+    """Print `report` for the table format, or else `response`."""
+    if form != "table":
+        print_data(response, form)
+    elif (console := Console(highlight=False)).is_terminal:
+        console.print(report.renderable)
     else:
-        console = Console(highlight=False)
-        if console.is_terminal:
-            console.print(report.renderable)
-        else:
-            click.echo(report.plain)
+        click.echo(report.plain)
 
 
 def print_result(response: object, form: Format, message: str) -> None:
@@ -153,7 +157,16 @@ def print_result(response: object, form: Format, message: str) -> None:
     if form == "table":
         click.echo(message)
     else:
-        show(response, form, Report())
+        print_data(response, form)
+
+
+def print_outcome(fields: Mapping[str, object], lines: Iterable[str], form: Format, *, dry_run: bool) -> None:
+    """Print `fields` as JSON or YAML, or else `lines`. A dry run adds the lines to its SQL script, as comments."""
+    if form != "table" and not dry_run:
+        print_data(fields, form)
+        return
+    for line in lines:
+        click.echo(f"-- {printable(line)}" if dry_run else printable(line))
 
 
 def _styled(value: str) -> Text:

@@ -13,8 +13,7 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
-from kingbus_node.cli.outcome import print_outcome
-from kingbus_node.cli.output import Format, output_option
+from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:

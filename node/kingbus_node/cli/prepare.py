@@ -14,9 +14,8 @@ import click
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import DIR, ServerAddress, defaults_file_option
-from kingbus_node.cli.outcome import print_outcome
-from kingbus_node.cli.output import Format, output_option
+from kingbus_node.cli.options import DIR, DIRECTORY, ServerAddress, defaults_file_option
+from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
 
 WORK_LEFT: Final = 3
 """The exit code if a server needs a restart, or another change that is left to the DBA."""
-DIRECTORY: Final = "cluster"
 
 
 def _user(text: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar, cast
@@ -16,10 +15,11 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import FILE, Duration, ServerAddress, defaults_file_option, directory_option
+from kingbus_node.cli.options import FILE, Duration, ServerAddress, defaults_file_option, directory_option, table_option
 from kingbus_node.cli.output import (
     Format,
     Report,
+    ago,
     output_option,
     print_result,
     printable,
@@ -28,7 +28,6 @@ from kingbus_node.cli.output import (
     size,
     text,
 )
-from kingbus_node.cli.table_option import table_option
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 
@@ -207,7 +206,7 @@ def _connected_row(replica: Replica) -> Sequence[str]:
 
 
 def _history_row(replica: Replica) -> Sequence[str]:
-    seen = "connected" if replica.last_seen is None else f"{seconds(max(0.0, time.time() - replica.last_seen))} ago"
+    seen = "connected" if replica.last_seen is None else ago(replica.last_seen)
     return [*_identity_cells(replica), *_position_cells(replica), seen, text(replica.node)]
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from kingbus_node.cli.output import Format, print_result, printable
+from kingbus_node.cli.output import Format, print_data, print_result, printable
 from kingbus_node.dbserver.fingerprints import Difference, ObjectName
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import Address
@@ -22,9 +22,8 @@ def print_verdict(server: Address, against: Address, verdict: Verdict, form: For
 
 def print_failure(server: Address, error: str, form: Format) -> None:
     click.echo(f"Error: {error}", err=True)
-    if form != "table":
-        result = {"server": str(server), "against": None, **_as_json(Verdict(), Outcome.INCOMPLETE), "error": error}
-        print_result(result, form, "")
+    result = {"server": str(server), "against": None, **_as_json(Verdict(), Outcome.INCOMPLETE), "error": error}
+    print_data(result, form)
 
 
 def _as_lines(verdict: Verdict, server: Address, expected: Address) -> Sequence[str]:

@@ -15,9 +15,16 @@ import click
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import DIR, FILE, archive_option, defaults_file_option, node_file_option
+from kingbus_node.cli.options import (
+    DIR,
+    FILE,
+    archive_option,
+    cache_dir_option,
+    defaults_file_option,
+    node_file_option,
+    table_option,
+)
 from kingbus_node.cli.output import Format, output_option, print_result
-from kingbus_node.cli.table_option import table_option
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import whole_file
@@ -67,12 +74,7 @@ _PORT: Final = 3307
     help=f"The address to serve on. By default 0.0.0.0:{_PORT}, or with --into a free port that the server can reach.",
 )
 @archive_option
-@click.option(
-    "--cache-dir",
-    metavar="DIR",
-    type=DIR,
-    help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
-)
+@cache_dir_option
 @click.option("--folder", "old_dir", type=DIR, hidden=True)  # now --cache-dir
 @click.option(
     "--sql",

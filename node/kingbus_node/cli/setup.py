@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import DIR
+from kingbus_node.cli.options import DIR, DIRECTORY
 from kingbus_node.cli.output import Format, output_option, print_result, printable
-from kingbus_node.cli.prepare import DIRECTORY
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import functools
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import click
 
@@ -20,13 +20,10 @@ from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
 from kingbus_node.cli.status import acknowledger_rows, format_endpoint, format_received, missing_rows, retention_rows
 
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
-
 TLS_MODES = ("disabled", "preferred", "required", "verify-ca", "verify-identity")
 
 
-def _settings_options(command: Callable[_P, _R]) -> Callable[..., _R]:
+def _settings_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that ``set`` and ``switch`` share. The command receives the given ones as ``changes``."""
     options = [
         click.option("--user", help="The replication user. Its password is in each node's source.password_file."),
@@ -49,7 +46,7 @@ def _settings_options(command: Callable[_P, _R]) -> Callable[..., _R]:
     ]
 
     @functools.wraps(command)
-    def wrapped(*arguments: object, **others: Any) -> _R:  # noqa: ANN401
+    def wrapped(*arguments: object, **others: Any) -> None:  # noqa: ANN401
         given = {name: others.pop(name) for name in ("user", "flavor", "server_id", "semi_sync", "start")}
         compression, tls_mode = others.pop("compression"), others.pop("tls_mode")
         retry = {name: others.pop(f"retry_{name}") for name in ("initial", "max")}
@@ -59,9 +56,9 @@ def _settings_options(command: Callable[_P, _R]) -> Callable[..., _R]:
             "retry": {name: value for name, value in retry.items() if value is not None} or None,
         }
         changes = {name: value for name, value in given.items() if value is not None}
-        return command(*arguments, changes=changes, **others)  # type: ignore[arg-type]
+        command(*arguments, changes=changes, **others)
 
-    result: Callable[..., _R] = wrapped
+    result: Callable[..., None] = wrapped
     for option in reversed(options):
         result = option(result)
     return result

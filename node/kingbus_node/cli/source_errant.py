@@ -10,6 +10,7 @@ import click
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
+from kingbus_node.cli.options import FILE
 from kingbus_node.cli.output import Format, Report, output_option, print_result, show, text, utc
 from kingbus_node.cli.status import saved_where
 from kingbus_node.util.files import whole_file
@@ -37,13 +38,7 @@ def list_errant(client: AdminClient, form: Format) -> None:
 
 @errant.command("fetch")
 @click.argument("file_id", metavar="ID")
-@click.option(
-    "--file",
-    "path",
-    metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="The file to create. By default, errant-ID.binlog.",
-)
+@click.option("--file", "path", metavar="FILE", type=FILE, help="The file to create. By default, errant-ID.binlog.")
 @output_option
 @with_client
 def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | None) -> None:

@@ -14,7 +14,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
-from kingbus_node.cli.output import Format, output_option, print_result, printable
+from kingbus_node.cli.output import Format, output_option, print_data, printable
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 
@@ -79,8 +79,7 @@ def rejoin_source(
         with job.running(address) as context:
             account = None if user is None or password_file is None else read_account(user, password_file)
             outcome = rejoin_server(context, RejoinRequest(address, fill, account, save_dir or Path(), rebuild))
-        if form != "table":
-            print_result(_as_json(address, outcome, time.monotonic() - started), form, "")
+        print_data(_as_json(address, outcome, time.monotonic() - started), form)
         exit_if_refused(outcome)
         if form == "table" and not job.dry_run:
             click.echo(printable(outcome.describe(address)))
@@ -91,8 +90,7 @@ def rejoin_source(
             "need --rewind or --rebuild"
         )
     job.client.rejoin(server)
-    if form != "table":
-        print_result({"server": server, "action": "rejoined"}, form, "")
+    print_data({"server": server, "action": "rejoined"}, form)
     click.echo(f"{server} is now a replica of the cluster.", err=True)
 
 

@@ -100,7 +100,7 @@ def add_user(
     options = UserOptions(granted, require_tls, uncompress_events, tables, query_as)
     request = changes.AddUserRequest(name, options, password_file, query_as_password_file, replace)
     with job.running("the source") as context:
-        file = changes.add_user(context, request).password_file
+        file = changes.add_user(context, request)
     if not job.dry_run:
         message = f"The nodes have the user {name}. Its password is in {file}."
         print_result({"user": name, "password_file": str(file), "query_as": query_as}, form, printable(message))
@@ -140,7 +140,7 @@ def remove_user(job: JobOptions, name: str, force: bool, form: Format) -> None:
     with needs_node_extra():
         from kingbus_node.jobs.changes.users import changes
     with job.running("the source") as context:
-        account = changes.remove_user(context, changes.RemoveUserRequest(name, force)).dropped_account
+        account = changes.remove_user(context, changes.RemoveUserRequest(name, force))
     if not job.dry_run:
         print_result({"user": name, "dropped_account": account}, form, printable(f"Removed the user {name}."))
 

@@ -36,9 +36,9 @@ FILES = (*ACCOUNTS.values(), *USERS.values(), "token")
 CDC = "- {user: cdc, password_file: cdc.password, query_as: {user: reader, password_file: reader.password}}\n"
 KILLED_AT = """
 import os, sys
-from kingbus_node.cli import app, job
+from kingbus_node.cli import app, progress
 step = sys.argv.pop(1)
-job.Progress.step = lambda _, text: text.startswith(step) and os.kill(os.getpid(), 9)
+progress.Progress.step = lambda _, text: text.startswith(step) and os.kill(os.getpid(), 9)
 app.main()
 """
 
@@ -100,7 +100,7 @@ class Site:
             {
                 "write": lambda: self.source.sql("INSERT INTO shop.t VALUES ()"),
                 # Followers prove the token to the leader.
-                "token": lambda: [self.admin(one, self.directory / "token").get("/v1/source") for one in self.nodes],
+                "token": lambda: [self.admin(one, self.directory / "token").source() for one in self.nodes],
                 **{user: partial(query, user, file, self.nodes) for user, file in USERS.items()},
                 **{user: partial(query, user, ACCOUNTS[user], servers) for user in ("kingbus", "kingbus_admin")},
             }
@@ -116,8 +116,8 @@ class Site:
 
     def cdc_readers(self) -> list[bool]:
         """Return whether each connected reader of the user cdc has an old password."""
-        replicas = self.admin(self.nodes[0], self.directory / "token").get("/v1/status")["replicas"]
-        return [replica["old_password"] for replica in replicas if replica["user"] == "cdc"]
+        replicas = self.admin(self.nodes[0], self.directory / "token").status().replicas
+        return [replica.old_password for replica in replicas if replica.user == "cdc"]
 
     def refusal(self, command: str) -> str:
         before = self.secrets()
@@ -140,7 +140,7 @@ class Site:
         (stale := self.shell.directory / "old.token").write_bytes(old["token"])
         for node in self.nodes:
             with pytest.raises(RefusedError):
-                self.admin(node, stale).get("/v1/source")
+                self.admin(node, stale).source()
         assert not [*self.shell.directory.rglob("*.rotating-*"), *self.directory.glob("rotation.json")]
         binlogs = (file for server in self.servers for file in server.directory.rglob("binlog.0*"))
         for file in (*binlogs, *self.node_logs()):

@@ -22,7 +22,7 @@ def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
     with mock.patch.object(cluster, "_FIRST_BINLOG_WAIT", 0.5), pytest.raises(OperationError, match="no binlogs"):
         cluster.read_cluster(client)
 
-    get, asked = client.get, []
+    get, asked = client._get, []
 
     def get_and_start_the_source(path):
         asked.append(path)
@@ -31,5 +31,5 @@ def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
             node.start()
         return get(path)
 
-    monkeypatch.setattr(client, "get", get_and_start_the_source)
+    monkeypatch.setattr(client, "_get", get_and_start_the_source)
     assert cluster.read_cluster(client).state.executed is not None

@@ -38,7 +38,7 @@ BY_HAND = """\
 """.replace("\n", "\r\n").encode()
 KILLED_ONCE_AT_EACH_STEP = """
 import os, pathlib, sys
-from kingbus_node.cli import app, job
+from kingbus_node.cli import app, progress
 passed = pathlib.Path(sys.argv.pop(1))
 def reach(point):
     if f"{point}\\n" not in passed.read_text():
@@ -48,7 +48,7 @@ def audit(event, arguments):
     path = str(arguments[event == "os.rename"]) if event in ("os.rename", "os.remove") else ""
     if "cluster/" in path and "/outgoing/" not in path and not path.endswith(".tmp") and os.path.isfile(arguments[0]):
         reach(f"{event} {path}")
-job.Progress.step = lambda _, text: reach(text)
+progress.Progress.step = lambda _, text: reach(text)
 sys.addaudithook(audit)
 app.main()
 """

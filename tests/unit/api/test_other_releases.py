@@ -29,7 +29,7 @@ REJOIN = {"state": "rebuilding", "promotion": 1, "time": 2}
 
 
 def respond(monkeypatch, **changes):
-    monkeypatch.setattr(AdminClient, "get", lambda *_: encode(STATUS) | changes)
+    monkeypatch.setattr(AdminClient, "_get", lambda *_: encode(STATUS) | changes)
 
 
 def test_new_fields_have_defaults():

@@ -90,8 +90,8 @@ def invoke(monkeypatch, tmp_path):
             def undo(self, *, unfence):
                 steps.append("unfence" if unfence else "unmark")
 
-        monkeypatch.setattr(AdminClient, "get", get)
-        monkeypatch.setattr(AdminClient, "send", send)
+        monkeypatch.setattr(AdminClient, "_get", get)
+        monkeypatch.setattr(AdminClient, "_send", send)
         monkeypatch.setattr(drain, "DirectDrain", Direct)
         arguments = ["source", "drain", *options, "--defaults-file", str(tmp_path / "my.cnf")]
         return CliRunner().invoke(main, arguments, catch_exceptions=False).exit_code, steps

@@ -131,8 +131,8 @@ def node(monkeypatch):
         chunks = [b"", events[file["name"]], BINLOG_MAGIC]
         yield lambda _count: chunks.pop()
 
-    monkeypatch.setattr(AdminClient, "get", get)
-    monkeypatch.setattr(AdminClient, "stream", stream)
+    monkeypatch.setattr(AdminClient, "_get", get)
+    monkeypatch.setattr(AdminClient, "_stream", stream)
     return files
 
 

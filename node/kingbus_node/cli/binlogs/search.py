@@ -14,9 +14,8 @@ from kingbus_node.binlog.table_names import ChangeKind, TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import FILE, archive_option, default_directory
+from kingbus_node.cli.options import FILE, archive_option, default_directory, table_option
 from kingbus_node.cli.output import printable, size, utc
-from kingbus_node.cli.table_option import table_option
 from kingbus_node.cli.times import parse_range
 from kingbus_node.util.signals import interruptible
 

@@ -14,9 +14,8 @@ from kingbus_node.binlog.table_names import TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import ServerAddress, defaults_file_option
-from kingbus_node.cli.output import Format, output_option, print_result, printable
-from kingbus_node.cli.table_option import table_option
+from kingbus_node.cli.options import ServerAddress, defaults_file_option, table_option
+from kingbus_node.cli.output import Format, output_option, print_data, printable
 from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
@@ -87,8 +86,7 @@ def undo(
             raise click.BadParameter(printable(str(error)), param_hint="GTID") from error
         if job.dry_run and result.failure is None and result.is_finished:
             context.observer.note(_summary(result))
-    if form != "table":
-        print_result(_fields(result) | {"seconds": round(time.monotonic() - started, 3)}, form, "")
+    print_data(_fields(result) | {"seconds": round(time.monotonic() - started, 3)}, form)
     if result.failure is not None:
         has_conflicts = isinstance(result.failure, ConflictsError)
         done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""

@@ -8,7 +8,6 @@ Each step compares the stored hashes with the passwords, so it can be repeated, 
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -185,8 +184,7 @@ class AccountChange:
                 continue
             try:
                 login = replace(server.session.login, user=self.user, password=password, origin="")
-                with contextlib.closing(login.connect(server.address)):
-                    pass
+                login.connect(server.address).close()
             except ServerError as error:  # a fence, a lock or a limit applies only once the password is accepted
                 is_denied = isinstance(error, Refused) and error.code in UNKNOWN_LOGIN
                 if is_denied or (isinstance(error, Disconnected) and not server.access.is_fenced):

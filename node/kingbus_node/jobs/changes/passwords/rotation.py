@@ -95,7 +95,7 @@ class Rotation:
         self._nodes_accept(_in(changes, ChangePhase.ACCEPTING))
         replicas = self._switch(_in(changes, ChangePhase.SWITCHING))
         switched = {one.secret: self._reason_to_keep(one, replicas) for one in _in(changes, ChangePhase.SWITCHING)}
-        kept = {secret: readers.known for secret, readers in switched.items() if readers is not None}
+        kept = {secret: readers for secret, readers in switched.items() if readers is not None}
         waiting = [change for change in changes if change.secret in kept]
         self._discard([change for change in changes if change not in waiting], replicas, waiting)
         return kept
@@ -217,7 +217,7 @@ class Rotation:
             self._nodes.apply()
         return self._with_channels(changes, ClusterChannels.change)
 
-    def _reason_to_keep(self, change: SecretChange, replicas: _Replicas) -> KnownReaders | None:
+    def _reason_to_keep(self, change: SecretChange, replicas: _Replicas) -> Sequence[Replica] | None:
         """Return None if the old secret can be discarded. Of a user without known readers, too little is known."""
         users, policy = change.secret.names(OwnerKind.USER), self._request.old
         if policy is OldSecret.NOW or (policy is OldSecret.WHEN_UNUSED and not users):
@@ -226,7 +226,7 @@ class Rotation:
         may_be_unused = policy is OldSecret.WHEN_UNUSED and not readers and replicas.users >= set(users)
         if may_be_unused and replicas.are_all and not silent:
             return None
-        return KnownReaders(readers, silent)
+        return readers
 
     def _other_readers(self, change: SecretChange, replicas: _Replicas) -> KnownReaders:
         """Return the readers that log in with a secret, except for the `replicas`."""

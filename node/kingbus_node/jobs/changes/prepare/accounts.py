@@ -24,6 +24,7 @@ from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
 from kingbus_node.dbserver.facts.grants import Grants, read_grants
 from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.util.text_files import password_hint
@@ -116,10 +117,14 @@ def create_user(
     return f"{verb} {name} IDENTIFIED BY {password}{requirement} PASSWORD EXPIRE NEVER"
 
 
+def account_hosts(server: Queries, user: str) -> list[str]:
+    """Return the hosts for which a server has an account of this name."""
+    return [str(host) for (host,) in server.query(f"SELECT Host FROM mysql.user WHERE User = {quote(user)}")]
+
+
 def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
     """Return the host part of the account, or None if it does not exist. Raises OperationError for another password."""
-    hosts = session.query(f"SELECT Host FROM mysql.user WHERE User = {quote(account.user)}")
-    if not hosts:
+    if not (hosts := account_hosts(session, account.user)):
         return None
     problem = f"{account.file} does not exist"
     if not account.is_new:
@@ -129,7 +134,7 @@ def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
                 return str(connection.query("SELECT CURRENT_USER()")[0][0]).rpartition("@")[2]
         except (Refused, QueryError, Disconnected) as error:
             if getattr(error, "code", None) in _FENCED and len(hosts) == 1:
-                return str(hosts[0][0])
+                return hosts[0]
             if not isinstance(error, Refused):
                 raise
             hint = password_hint(account.password)

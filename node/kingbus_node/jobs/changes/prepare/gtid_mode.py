@@ -10,7 +10,6 @@ last polled. So the cluster takes the last two steps too, by being waited for.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
@@ -186,13 +185,13 @@ class GtidChange:
                 raise self._stalled(server.address, "end its transactions without a GTID", "Commit or end them")
 
     def _await_cluster(self, what: str, condition: Callable[[ClusterView], bool]) -> None:
-        if not self._wait(partial(self._holds, condition)):
-            raise self._stalled("the cluster", what, "See `kingbus status`")
+        def holds() -> bool:
+            assert self._cluster is not None
+            self._cluster.refresh()
+            return condition(self._cluster)
 
-    def _holds(self, condition: Callable[[ClusterView], bool]) -> bool:
-        assert self._cluster is not None
-        self._cluster.refresh()
-        return condition(self._cluster)
+        if not self._wait(holds):
+            raise self._stalled("the cluster", what, "See `kingbus status`")
 
     def _wait(self, condition: Callable[[], bool]) -> bool:
         def holds() -> bool:

@@ -7,7 +7,6 @@ account, which allows no more than that, and never the DBA's.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -25,10 +24,11 @@ from kingbus_node.jobs.changes.prepare.accounts import node_privileges
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import polling
 
 REPLICATION_TIMEOUT: Final = 15.0
 """Seconds that the account may take to reach the members."""
-_FIRST_PAUSE: Final = 0.2  # it doubles, because a server counts and logs each refused login
+_FIRST_PAUSE: Final = 0.2
 
 
 class _Origin(Enum):
@@ -128,10 +128,9 @@ class Members:
         """Log in to each member. `is_coming`: the account was just logged, so wait for those that lack it."""
         if self._members:
             self._source.session.observer.step(f"Look for the account {self._account.user} on the other members")
-        deadline, pause = time.monotonic() + REPLICATION_TIMEOUT, _FIRST_PAUSE
-        while self._visit_all() and is_coming and self._unconfirmed() and (left := deadline - time.monotonic()) > 0:
-            self._source.session.tick(min(pause, left))
-            pause *= 2
+        for _ in polling(REPLICATION_TIMEOUT, _pause_after, self._source.session.tick):
+            if not (self._visit_all() and is_coming and self._unconfirmed()):
+                break
 
     def _visit_all(self) -> bool:
         """Visit the members whose outcome can still change, and return whether any has denied the login."""
@@ -229,3 +228,8 @@ class Members:
             yield "Run this again once it is up."
         else:
             yield "If it can be promoted, run this again with its address after --member."
+
+
+def _pause_after(waited: float) -> float:
+    """Double the pause each time, because a server counts and logs each refused login."""
+    return min(waited + _FIRST_PAUSE, REPLICATION_TIMEOUT - waited)

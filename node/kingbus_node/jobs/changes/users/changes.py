@@ -45,29 +45,23 @@ class AddUserRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class AddUserResult:
-    password_file: Path  # the users file, if the password is written there
-
-
-@dataclass(frozen=True, slots=True)
 class RemoveUserRequest:
     name: str
     force: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveUserResult:
-    dropped_account: str | None  # on the source
-
-
-def add_user(context: JobContext, request: AddUserRequest) -> AddUserResult:
-    """Add or change a user on all nodes, and its account on the source. Raises what `_UsersChange` does."""
+def add_user(context: JobContext, request: AddUserRequest) -> Path:
+    """Add or change a user on all nodes, and its account on the source. Return the file with its password, which may
+    be the users file. Raises what `_UsersChange` does.
+    """
     with context.cluster.change(context.client, context.observer) as deployment:
         return _UsersChange(context, deployment).add(request)
 
 
-def remove_user(context: JobContext, request: RemoveUserRequest) -> RemoveUserResult:
-    """Remove a user from all nodes, and end its connections. Raises what `_UsersChange` does."""
+def remove_user(context: JobContext, request: RemoveUserRequest) -> str | None:
+    """Remove a user from all nodes, and end its connections. Return the account that was dropped on the source, if
+    any. Raises what `_UsersChange` does.
+    """
     with context.cluster.change(context.client, context.observer) as deployment:
         return _UsersChange(context, deployment).remove(request.name, force=request.force)
 
@@ -81,7 +75,7 @@ class _UsersChange:
         self._users = ClusterUsers(self._files)
         self._status = self._client.status(disconnected=True)
 
-    def add(self, request: AddUserRequest) -> AddUserResult:
+    def add(self, request: AddUserRequest) -> Path:
         name, options, users = request.name, request.options, self._users
         files = request.password_file, request.account_password_file
         given, for_account = (None if file is None else read_given_password(file) for file in files)
@@ -110,7 +104,7 @@ class _UsersChange:
         if not self._observer.dry_run:
             begun.unlink(missing_ok=True)
             self._check_result(name, options, password)
-        return AddUserResult(self._files.shown(file) if file else users.shown)
+        return self._files.shown(file) if file else users.shown
 
     def _mark(self, action: str, name: str) -> Path:
         """Return the file that exists while a command changes the user's files."""
@@ -144,7 +138,7 @@ class _UsersChange:
             return
         check_logins(self._deployment.serve_addresses, name, password, options.query_as, self._observer)
 
-    def remove(self, name: str, *, force: bool) -> RemoveUserResult:
+    def remove(self, name: str, *, force: bool) -> str | None:
         users, user = self._users, self._users.users.get(name)
         # This tells a repetition from a mistyped name, and lists the files that a kill can leave without their user.
         begun = self._mark("removing", name)
@@ -174,7 +168,7 @@ class _UsersChange:
             self._disconnect(name)
             self._mark("adding", name).unlink(missing_ok=True)
             begun.unlink()
-        return RemoveUserResult(account if is_made else None)
+        return account if is_made else None
 
     def _readers(self, name: str, *, connected: bool) -> list[Replica]:
         return [one for one in self._status.replicas if one.user == name and one.connected is connected]

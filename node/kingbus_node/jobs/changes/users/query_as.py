@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.jobs.changes.prepare.accounts import generate_password
+from kingbus_node.jobs.changes.prepare.accounts import account_hosts, generate_password
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, Entry, same_tables
-from kingbus_node.jobs.changes.users.source_account import SourceAccount, account_hosts
+from kingbus_node.jobs.changes.users.source_account import SourceAccount
 from kingbus_node.jobs.cluster_files.files import NodeAccount, write_private
 from kingbus_node.util.addresses import Address
 

@@ -31,7 +31,7 @@ from kingbus_node.dbserver.facts.table_lists import (
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.account_log import AccountLog
-from kingbus_node.jobs.changes.prepare.accounts import missing_to_grant, refuse_anonymous_account
+from kingbus_node.jobs.changes.prepare.accounts import account_hosts, missing_to_grant, refuse_anonymous_account
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.users import grants
 from kingbus_node.jobs.changes.users.indirect_reads import Definitions, find_indirect_readers
@@ -41,11 +41,6 @@ from kingbus_node.util.addresses import Address
 
 _DENIED: Final = (ER.TABLEACCESS_DENIED_ERROR, ER.COLUMNACCESS_DENIED_ERROR, ER.DBACCESS_DENIED_ERROR, ER_VIEW_INVALID)
 """The errors for a table that an account may not read. The last is that of a view with SQL SECURITY INVOKER."""
-
-
-def account_hosts(server: Queries, user: str) -> list[str]:
-    """Return the hosts for which a server has an account of this name."""
-    return [str(host) for (host,) in server.query(f"SELECT Host FROM mysql.user WHERE User = {quote(user)}")]
 
 
 class SourceAccount:
