@@ -24,8 +24,7 @@ def choose(monkeypatch):
             client=SimpleNamespace(archive=lambda: ArchiveStatus(url)),
             cluster=SimpleNamespace(archive_config=lambda: own and SimpleNamespace(archive=own)),
         )
-        session, cluster = SimpleNamespace(login=None), SimpleNamespace(source="db1:3306")
-        return inputs.read_origin(context, session, cluster, FillOptions()).open_archive()
+        return inputs.open_backups(context, SimpleNamespace(source="db1:3306"), FillOptions())
 
     return choose
 

@@ -12,7 +12,7 @@ from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.inputs import find_account, read_account, read_origin
+from kingbus_node.jobs.copies.inputs import find_account, read_account
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport
@@ -45,4 +45,4 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
         session = log_in(logins, request.server, context.observer, "--source-defaults-file", Job.FILL)
     with closing(session):
         cluster = read_cluster(context.client, fill.nodes)
-        return AddReplicaResult(NewReplica(session, cluster, read_origin(context, session, cluster, fill)).add(account))
+        return AddReplicaResult(NewReplica(context, session, cluster, fill).add(account))

@@ -5,18 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 from kingbus_node.util.addresses import Address
 
 
 @dataclass(frozen=True, slots=True)
 class FillOptions:
+    """The data is that of the server `donor`, or else of a backup, by default the newest that fits."""
+
     donor: Address | None = None
-    method: str = "auto"
+    method: Literal["auto", "clone", "dump"] = "auto"
     backup: str | None = None
     config: Path | None = None
     archive: str | None = None
     source_defaults_file: Path | None = None
     nodes: Sequence[Address] = ()
     accept_differences: bool = False
-    connections: int = 0
+    connections: int = 0  # for a dump; 0 for the default

@@ -1,8 +1,7 @@
-"""Turns the options of a job that fills a server into its replication account and the origin of its data."""
+"""Turns the options of a job that fills a server into its replication account and the archive with its backups."""
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 
 from kingbus_node.archive.catalog import ArchiveCatalog
@@ -10,14 +9,11 @@ from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
-from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.cluster_files.files import REPLICAS_USER, ClusterFiles
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.replica_plan import Method, Origin
 from kingbus_node.serve.users import plaintext_password
 from kingbus_node.util import text_files
 from kingbus_node.util.allocator import free_large_buffers
@@ -42,20 +38,7 @@ def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAcc
         raise OperationError(f"--password-file {password_file}: expected a text file: {error}") from error
 
 
-def read_origin(context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions) -> Origin:
-    file = options.source_defaults_file
-    return Origin(
-        login=session.login if file is None else Login.read(file),
-        open_archive=partial(_open_archive, context, cluster, options),
-        donor=options.donor,
-        method=Method(options.method),
-        backup=options.backup,
-        accept_differences=options.accept_differences,
-        connections=options.connections,
-    )
-
-
-def _open_archive(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
+def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
     free_large_buffers()  # several threads download the parts of a backup
     if options.config is not None:
         return open_archive(load_archive_config(options.config).archive, options.archive)

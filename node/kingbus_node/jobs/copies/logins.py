@@ -21,6 +21,12 @@ def read_logins(context: JobContext, options: FillOptions) -> list[Login]:
     return [context.login] if file is None else [context.login, Login.read(file)]
 
 
+def source_login(session: DbaSession, options: FillOptions) -> Login:
+    """Return the login for the source, and so for every copy. Raises OperationError."""
+    file = options.source_defaults_file
+    return session.login if file is None else Login.read(file)
+
+
 def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str, job: Job) -> DbaSession:
     """Use the first login that the server accepts. `option` names the file with the source's login."""
     refusals = []

@@ -24,6 +24,7 @@ from kingbus_node.dbserver.dba.settings import (
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events, set_status
 from kingbus_node.dbserver.markers import read_marks
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.attach import (
     ReplicationAccount,
@@ -39,14 +40,16 @@ from kingbus_node.jobs.copies.clone_proof import compare_with_donor
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
+from kingbus_node.jobs.copies.logins import source_login
 from kingbus_node.jobs.copies.marking import describe_mark
 from kingbus_node.jobs.copies.own_accounts import put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import install_again
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
-from kingbus_node.jobs.copies.replica_plan import Method, Origin, ReplicaPlan, plan_replica
+from kingbus_node.jobs.copies.replica_plan import ReplicaPlan, plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
@@ -56,9 +59,9 @@ from kingbus_node.store.source_variables import stored_variables
 class NewReplica:
     """One server on its way to being a replica. Methods raise OperationError, ServerError, StoreError and OSError."""
 
-    def __init__(self, session: DbaSession, cluster: ClusterView, origin: Origin) -> None:
-        self._session, self._cluster, self._origin = session, cluster, origin
-        self._observer = session.observer
+    def __init__(self, context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions) -> None:
+        self._context, self._session, self._cluster, self._options = context, session, cluster, options
+        self._observer, self._source_login = session.observer, source_login(session, options)
         self._source_variables = stored_variables(cluster.state.metadata)
 
     def add(self, account: ReplicationAccount) -> FillReport | None:
@@ -112,25 +115,23 @@ class NewReplica:
         )
 
     def _compare_clone(self) -> None:
-        session, origin = self._session, self._origin
+        session, accepts = self._session, self._options.accept_differences
         report = FillReport.read(session)
-        if report.proof is Proof.DIFFERS and origin.accept_differences:
+        if report.proof is Proof.DIFFERS and accepts:
             report.proof = Proof.ACCEPTED
             report.save(session)
         elif report.proof is Proof.DIFFERS:
             raise CopyDiffersError(session.address, report)
         elif report.proof is Proof.CLONED:
             self._observer.step(f"Compare {session.address} with {report.origin}")
-            compare_with_donor(
-                session, origin.login, self._cluster.source, report, accept_differences=origin.accept_differences
-            )
+            compare_with_donor(session, self._source_login, self._cluster.source, report, accept_differences=accepts)
             catch_up(session, self._cluster)  # a comparison that was not possible must not hide an error there
 
     def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
         session = self._session
         end_earlier_load(session, session.tick)
         with contextlib.ExitStack() as stack:
-            plan = plan_replica(session, self._cluster, self._origin, command, stack)
+            plan = plan_replica(self._context, session, self._cluster, self._options, command, stack)
             before_changes()
             if plan.record.phase is Phase.LOADING:
                 self._prepare(plan)
@@ -194,7 +195,7 @@ class NewReplica:
         session, donor, record = self._session, plan.donor, plan.record
         assert donor is not None
         self._observer.step(f"Clone {donor.address}, which is faster than a dump and keeps every bit")
-        own = OwnParts.remember(session, record.command, [self._origin.login.user])
+        own = OwnParts.remember(session, record.command, [self._source_login.user])
         if own.accounts:
             self._observer.note(
                 f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
@@ -205,7 +206,7 @@ class NewReplica:
         try:
             clone(donor, session, record.command)
         except CloneFailedError as error:
-            if self._origin.method is Method.CLONE:
+            if self._options.method == "clone":
                 raise
             donor.reconnect(donor.login)  # it may have been idle for too long
             return replace(plan, dump=StreamedDump(donor, self._cluster), why_not_clone=str(error))
@@ -261,10 +262,10 @@ class NewReplica:
             dump,
             position,
             plan.record,
-            connections=self._origin.connections,
-            accept_differences=self._origin.accept_differences,
+            connections=self._options.connections,
+            accept_differences=self._options.accept_differences,
             position=lambda: _copy_position(plan),
-            users=[self._origin.login.user],
+            users=[self._source_login.user],
         )
 
     def _skip_abandoned(self, plan: ReplicaPlan) -> None:
@@ -276,7 +277,7 @@ class NewReplica:
     def _settle_clone(self, plan: ReplicaPlan) -> FillReport:
         """Give a clone back its own parts, unless an earlier run has cloned it, and return its report."""
         session, own = self._session, plan.own_parts
-        report = FillReport(Proof.CLONED, str(self._origin.donor or self._cluster.source))
+        report = FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
         if own is not None:
             report.kept_extensions = session.after_changes(lambda: install_again(session, own.extensions)) or []
             kept = session.after_changes(lambda: put_back_accounts(session, own.accounts)) or []

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import StrEnum, auto
 from typing import Final
 
 from kingbus_node.archive.backups import Backup
-from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
@@ -17,20 +15,23 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, configured_filters
 from kingbus_node.dbserver.dba.databases import is_empty, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import check_fixed_settings
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.backups import choose_backup, unusable
 from kingbus_node.jobs.copies.clone import clone_obstacle
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump, check_donor
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.inputs import open_backups
 from kingbus_node.jobs.copies.journal import Command, restart_mark, unfinished_command
 from kingbus_node.jobs.copies.load import find_client
+from kingbus_node.jobs.copies.logins import source_login
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position
@@ -38,31 +39,9 @@ from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
 from kingbus_node.jobs.copies.time_zone import check_replica_time_zone
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.util.addresses import Address
 
 _FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS, BackupState.UNLOADABLE)
 """A replica needs the binlogs of the nodes, whatever the archive has."""
-
-
-class Method(StrEnum):
-    """The ways to copy a running server."""
-
-    AUTO = auto()
-    CLONE = auto()
-    DUMP = auto()
-
-
-@dataclass(frozen=True, slots=True)
-class Origin:
-    """The user's choice of data: the server `donor`, or else a backup, by default the newest that fits."""
-
-    login: Login  # of an account of the source, and so of every copy
-    open_archive: Callable[[], ArchiveCatalog]
-    donor: Address | None = None
-    method: Method = Method.AUTO
-    backup: str | None = None
-    accept_differences: bool = False
-    connections: int = 0  # for a dump; 0 for the default
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +60,18 @@ class ReplicaPlan:
 
 
 def plan_replica(
-    session: DbaSession, cluster: ClusterView, origin: Origin, command: Command, stack: contextlib.ExitStack
+    context: JobContext,
+    session: DbaSession,
+    cluster: ClusterView,
+    options: FillOptions,
+    command: Command,
+    stack: contextlib.ExitStack,
 ) -> ReplicaPlan:
     """Return the plan. `stack` closes its donor. Raises OperationError, ServerError and StoreError."""
     variables, record = session.variables(), _read_record(session, command)
     is_new = record is None and command is Command.ADD
     _check_server(session, variables, cluster, command, is_new=is_new)
-    if record is not None and _can_continue(session, cluster, origin, record):
+    if record is not None and _can_continue(session, cluster, options, record):
         position, at = read_position(session), resume_position(session, ReplicaChannel(session, default=True), record)
         check_replica_time_zone(session, cluster, position, at)
         return ReplicaPlan(record, position)
@@ -98,37 +82,38 @@ def plan_replica(
     def next_record(name: str) -> FillJournal:
         return FillJournal(Phase.LOADING, name, server_id, settings, command=command)
 
-    if origin.donor is None:
-        dump, backup = _choose_backup(session, cluster, origin)
+    if options.donor is None:
+        dump, backup = _choose_backup(context, session, cluster, options)
         find_client(session)
         at = FilePosition.match(backup.position)
         check_replica_time_zone(session, cluster, backup.at_most, at)
         return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=at)
+    login = source_login(session, options)
     with first_login():
-        donor = DbaSession(origin.login, origin.donor, session.observer, job=_donor_job(origin, cluster, command))
+        donor = DbaSession(login, options.donor, session.observer, job=_donor_job(options, cluster, command))
     stack.callback(donor.close)
     position, at = check_donor(donor, session, cluster)
     check_replica_time_zone(session, cluster, position, at)
-    record = next_record(str(origin.donor))
+    record = next_record(str(options.donor))
     obstacle = ""
-    if origin.method is not Method.DUMP:
+    if options.method != "dump":
         obstacle = clone_obstacle(donor, session) if at is None else "the source has no GTIDs"
-    if origin.method is not Method.DUMP and not obstacle:
+    if options.method != "dump" and not obstacle:
         return ReplicaPlan(record, position, donor=donor, clones=True)
-    if origin.method is Method.CLONE:
-        raise OperationError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
+    if options.method == "clone":
+        raise OperationError(f"cannot clone {options.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
     find_client(session)
     why_not_clone = "" if session.dialect.is_mariadb else obstacle  # nobody expects a clone of MariaDB
     streamed = StreamedDump(donor, cluster, by_position=at is not None)
     return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
 
 
-def _donor_job(origin: Origin, cluster: ClusterView, command: Command) -> Job:
+def _donor_job(options: FillOptions, cluster: ClusterView, command: Command) -> Job:
     """Return the work that the donor's account must be able to do, as far as it is known before the login."""
-    if origin.method is Method.DUMP or cluster.by_position:
+    if options.method == "dump" or cluster.by_position:
         job = Job.dumping(by_position=cluster.by_position)
     else:
-        job = Job.CLONE if origin.method is Method.CLONE else Job.INSPECT
+        job = Job.CLONE if options.method == "clone" else Job.INSPECT
     # A rebuild logs in again after the copy has replaced the server's accounts.
     return job | Job.FILL if command is Command.REBUILD else job
 
@@ -176,13 +161,13 @@ def _check_server(
         )
 
 
-def _can_continue(session: DbaSession, cluster: ClusterView, origin: Origin, record: FillJournal) -> bool:
+def _can_continue(session: DbaSession, cluster: ClusterView, options: FillOptions, record: FillJournal) -> bool:
     """Return whether the copy that an earlier run has made is whole, is the wanted one, and can still catch up."""
-    wanted = origin.backup or (origin.donor and str(origin.donor))
+    wanted = options.backup or (options.donor and str(options.donor))
     at = resume_position(session, ReplicaChannel(session, default=True), record)
     return (
         record.phase is not Phase.LOADING
-        and (origin.accept_differences or FillReport.read(session).proof is not Proof.DIFFERS)
+        and (options.accept_differences or FillReport.read(session).proof is not Proof.DIFFERS)
         and (not record.position or (at is not None and cluster.by_position))
         and (not wanted or record.backup in ("", wanted))
         and not (record.phase is Phase.REPLAYING and cluster.find_filtered(session))
@@ -191,7 +176,9 @@ def _can_continue(session: DbaSession, cluster: ClusterView, origin: Origin, rec
     )
 
 
-def _choose_backup(session: DbaSession, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, Backup]:
+def _choose_backup(
+    context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions
+) -> tuple[SqlDump, Backup]:
     state = cluster.state
     archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
 
@@ -218,9 +205,9 @@ def _choose_backup(session: DbaSession, cluster: ClusterView, origin: Origin) ->
         "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "
         f"create`, or copy a running server, as with --from {cluster.source}"
     )
-    catalog, earlier = origin.open_archive(), FillReport.read(session)
-    is_loaded = earlier.proof is Proof.LOADED or (earlier.proof is Proof.DIFFERS and origin.accept_differences)
-    if is_loaded and origin.backup is None:  # a newer backup is no reason to load again
+    catalog, earlier = open_backups(context, cluster, options), FillReport.read(session)
+    is_loaded = earlier.proof is Proof.LOADED or (earlier.proof is Proof.DIFFERS and options.accept_differences)
+    if is_loaded and options.backup is None:  # a newer backup is no reason to load again
         with contextlib.suppress(OperationError):
             return choose_backup(catalog, session, earlier.origin, find_start, if_none)
-    return choose_backup(catalog, session, origin.backup, find_start, if_none)
+    return choose_backup(catalog, session, options.backup, find_start, if_none)

@@ -32,7 +32,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.inputs import find_account, read_origin
+from kingbus_node.jobs.copies.inputs import find_account
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.replica import NewReplica
@@ -222,7 +222,7 @@ class _Addition:
     def _fill(self, fill: FillOptions, observer: Observer) -> None:
         account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
         with self._session(Job.FILL, observer) as session:
-            report = NewReplica(session, cluster, read_origin(self._context, session, cluster, fill)).add(account)
+            report = NewReplica(self._context, session, cluster, fill).add(account)
         for line in () if report is None or observer.dry_run else report.lines():
             observer.note(line)
 

@@ -9,7 +9,6 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.fill_options import FillOptions
-from kingbus_node.jobs.copies.inputs import read_origin
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.recovery.rewind.copied_passwords import adopt_source_passwords
@@ -57,5 +56,4 @@ class NewCopy:
         self.report = FillReport.read(self._session)
 
     def _replica(self) -> NewReplica:
-        origin = read_origin(self._context, self._session, self._cluster, self._options)
-        return NewReplica(self._session, self._cluster, origin)
+        return NewReplica(self._context, self._session, self._cluster, self._options)
