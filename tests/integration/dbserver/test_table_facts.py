@@ -10,7 +10,7 @@ import pytest
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.create_table import CreateTable
-from kingbus_node.dbserver.dba.engines import read_non_transactional_tables
+from kingbus_node.dbserver.dba.databases import read_non_transactional_tables
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dialect import quote_table
 from kingbus_node.dbserver.facts.binlog_heads import read_binlog_heads

@@ -1,10 +1,11 @@
-"""Lists and drops a server's databases. Functions raise ServerError."""
+"""Lists and drops a server's databases, and looks for tables in them. Functions raise ServerError."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
 
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.executor import Executor
 from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, Mark
@@ -66,3 +67,12 @@ def _xid(row: Mapping[str, str | None]) -> str:
         for part in (data[:length], data[length:])
     )
     return f"{','.join(parts)},{row['formatID']}"
+
+
+def read_non_transactional_tables(server: Queries) -> frozenset[TableName]:
+    """Return those that keep rows on the server's disk. A MEMORY table is empty after each restart."""
+    rows = server.query(
+        "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES "
+        f"WHERE TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) AND ENGINE IN ('MyISAM', 'Aria', 'ARCHIVE', 'CSV')"
+    )
+    return frozenset(TableName(*row) for row in rows)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
 from kingbus_node.dbserver.fingerprints import (
     Comparison,
     Difference,
@@ -23,6 +24,10 @@ from kingbus_node.dbserver.fingerprints import (
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof
+from kingbus_node.jobs.copies.verify.compare import compare_servers
+from kingbus_node.jobs.copies.verify.servers import Endpoint
+from kingbus_node.jobs.copies.verify.verdict import Outcome
+from kingbus_node.util.addresses import Address
 
 _CONNECTIONS: Final = 4  # nobody else uses the server yet
 _PRIVILEGE_TO_SEE: Final = {Kind.VIEW: "SHOW VIEW", Kind.TRIGGER: "TRIGGER"}
@@ -110,3 +115,32 @@ def leave_unproven(session: DbaSession, report: FillReport, why: str) -> None:
         f"The data was not compared: {why.rstrip('.')}.",
         f"Until it is, the server is no candidate and no donor. {mark.remedy(session.address)}.",
     ]
+
+
+def compare_with_donor(
+    session: DbaSession, login: Login, source: Address, report: FillReport, *, accept_differences: bool
+) -> None:
+    """Compare a clone that has caught up with its donor, as running servers: it has no fingerprints, and the donor has
+    moved on by the time that it has restarted. `login` is an account of the cluster's `source`.
+
+    Put the result into `report`, and save that. If the two cannot be compared, as when the donor does not replicate,
+    mark the clone as not compared. Raises OperationError, such as CopyDiffersError, and ServerError.
+    """
+    clone, donor = Endpoint(session.login, session.address), Address.parse(report.origin)
+    against = None if donor == source else Endpoint(login, donor)
+    try:
+        verdict = compare_servers(
+            clone, Endpoint(login, source), session.observer, against=against, on_wait=session.keep_alive
+        )
+    except (OperationError, ServerError) as error:
+        if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
+            raise
+        leave_unproven(session, report, str(error))
+    else:
+        report.tables, report.objects = verdict.tables, verdict.objects
+        if verdict.outcome is Outcome.INCOMPLETE:
+            leave_unproven(session, report, str(verdict.uncompared[0]))
+        else:
+            report.remarks = verdict.notes
+            conclude(session, report, verdict.differences, accept_differences=accept_differences)
+    report.save(session)

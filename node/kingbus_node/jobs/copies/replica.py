@@ -36,7 +36,6 @@ from kingbus_node.jobs.copies.attach import (
     stop_writes,
 )
 from kingbus_node.jobs.copies.clone import CloneFailedError, clone
-from kingbus_node.jobs.copies.clone_proof import compare_with_donor
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
@@ -49,6 +48,7 @@ from kingbus_node.jobs.copies.own_accounts import put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import install_again
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
+from kingbus_node.jobs.copies.proof import compare_with_donor
 from kingbus_node.jobs.copies.replica_plan import ReplicaPlan, plan_replica
 from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position, set_position

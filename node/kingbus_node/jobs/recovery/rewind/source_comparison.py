@@ -18,7 +18,7 @@ from pymysql.constants import ER
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
-from kingbus_node.dbserver.dba.engines import read_non_transactional_tables
+from kingbus_node.dbserver.dba.databases import read_non_transactional_tables
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
