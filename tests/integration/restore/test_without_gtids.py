@@ -180,7 +180,7 @@ def test_replica_is_added_by_position_and_the_command_can_be_repeated(site: Site
         pool.server(site.release, {"server-id": 72}),
     )
     assert "dry run" in site.add(first, "--from", address(site.source), "--dry-run").stdout
-    with mock.patch.object(attach._CatchUp, "run", side_effect=OperationError("interrupted", Reason.INTERRUPTED)):
+    with mock.patch.object(attach._CatchUp, "wait", side_effect=OperationError("interrupted", Reason.INTERRUPTED)):
         assert reason_of(site.try_add(first)) is Reason.INTERRUPTED
     site.source.sql(VISIT)
     site.archive()

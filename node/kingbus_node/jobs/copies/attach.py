@@ -168,7 +168,7 @@ def catch_up(session: DbaSession, cluster: ClusterView) -> None:
 
 def await_position(session: DbaSession, goal: Position) -> None:
     """Wait until the default channel is connected, and has applied `goal`. Raises OperationError at any error."""
-    _CatchUp(session, goal).run()
+    _CatchUp(session, goal).wait(goal, connected=True)
 
 
 def _await_cluster(session: DbaSession, cluster: ClusterView) -> None:
@@ -187,9 +187,6 @@ class _CatchUp(Follower):
         super().__init__(session, ReplicaChannel(session, default=True))
         self._goal = goal
         self._total = 0 if isinstance(goal, FilePosition) else goal.count_beyond(read_position(session))
-
-    def run(self) -> None:
-        self.wait(self._goal, connected=True)
 
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
         code, error = status.receiver_error

@@ -94,15 +94,12 @@ class StreamedDump:
         self._dump = Dump(donor.login, donor.address, by_position=by_position)
         self.at = FilePosition("<file of the dump>", 0) if by_position else None
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
-        self._gtids: ExecutedSet | str = "<GTIDs of the dump>"
+        self.gtids: ExecutedSet | str = "<GTIDs of the dump>"
+        """Those of the dump once it has ended; before that, as in a dry run, a placeholder."""
         now = float(donor.value("SELECT UNIX_TIMESTAMP()"))
         self.sql = SqlDump(
             str(donor.address), 0, now, self._chunks, donor.dialect.version, lambda: self._dump.fingerprints
         )
-
-    def gtids(self) -> ExecutedSet | str:
-        """Return the GTIDs of the dump once it has ended; before that, as in a dry run, a placeholder."""
-        return self._gtids
 
     def _chunks(self) -> Iterator[bytes]:
         donor, earlier = self._donor, self._cluster.state
@@ -113,4 +110,4 @@ class StreamedDump:
             donor.observer.note(warning)
         if anchor is not None:
             self.at = _await_anchor(donor, self._cluster, anchor)
-        self._gtids = dump.gtids
+        self.gtids = dump.gtids

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from abc import ABC, abstractmethod
 from typing import Final
@@ -15,6 +16,7 @@ from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.channels import ChannelStatus
 from kingbus_node.store.state import LogState
+from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 0.2
 _FIRST_POLL: Final = 0.02  # a short replay must not last a whole interval
@@ -56,8 +58,8 @@ class Follower(ABC):
         """Wait until the server has applied `goal`. With `receiver_ends`, the receiver stops by itself once it has
         that. With `connected`, also wait until the channel is working. Raises OperationError and ServerError.
         """
-        changed, seen, pause = time.monotonic(), None, _FIRST_POLL
-        while True:
+        changed, seen = time.monotonic(), None
+        for _ in polling(math.inf, lambda waited: min(_FIRST_POLL + waited / 2, _POLL_INTERVAL), self._session.tick):
             status, position = self._observe(goal)
             if has_reached(position, goal) and (not connected or (status is not None and status.is_working)):
                 return
@@ -79,8 +81,6 @@ class Follower(ABC):
                     Reason.REPLICATION,
                 )
             self._report(status, position)
-            self._session.tick(pause)
-            pause = min(1.5 * pause, _POLL_INTERVAL)
 
     def _observe(self, goal: Position) -> tuple[ChannelStatus | None, Position]:
         """Return the channel's status, and the server's position in the form of `goal`."""

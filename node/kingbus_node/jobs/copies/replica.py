@@ -236,7 +236,7 @@ class NewReplica:
                 if plan.why_not_clone:
                     self._observer.note(f"A clone is not possible: {plan.why_not_clone.rstrip('.')}.")
                 self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
-                report = self._replace_data(plan, dump.sql, dump.gtids)
+                report = self._replace_data(plan, dump.sql, lambda: dump.gtids)
                 # The load may have been that of an earlier run.
                 dump.at = session.after_changes(lambda: FilePosition.match(report.position), dump.at)
             if dump is None:

@@ -36,7 +36,7 @@ from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_posit
 from kingbus_node.jobs.copies.history import History, check_archive_history, describe_unproven
 from kingbus_node.jobs.copies.loading.outline import DumpOutline
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
-from kingbus_node.jobs.copies.tool_output import ToolOutput
+from kingbus_node.jobs.copies.tool_output import tool_output
 from kingbus_node.jobs.recovery.backup.choose_server import choose_server
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
@@ -259,8 +259,8 @@ def _command(command: str, login: Login, address: Address) -> Iterator[_Running]
     process = subprocess.Popen(
         [bash, "-e", "-o", "pipefail", "-c", command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, process_group=0
     )
-    with ToolOutput("the command", process, group=True) as output:
-        yield _Running(output.chunks(PART_BYTES), before, now)
+    with tool_output(process, PART_BYTES) as chunks:
+        yield _Running(chunks, before, now)
 
 
 def _counted(chunks: Iterator[bytes], progress: Callable[[int], None]) -> Iterator[bytes]:

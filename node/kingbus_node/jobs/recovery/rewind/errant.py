@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import os
 import re
 import tempfile
 from collections.abc import Generator, Iterator
@@ -47,6 +46,7 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.rewind.transactions import read_transactions
 from kingbus_node.store.durable import fsync_directory
+from kingbus_node.util.files import whole_file
 
 _CHUNK: Final = 1 << 20
 
@@ -66,21 +66,14 @@ class Errant:
         The name has a digest of the contents, so a later run that finds something else replaces nothing.
         """
         digest = hashlib.sha256()
-        descriptor, temporary = tempfile.mkstemp(dir=directory, prefix=".errant-")
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(BINLOG_MAGIC)
-                for chunk in _chunks(self.spool):
-                    digest.update(chunk)
-                    file.write(chunk)
-                file.flush()
-                os.fsync(descriptor)
-            name = re.sub(r"[^\w.]+", "-", f"errant-{server}-{digest.hexdigest()[:12]}.binlog", flags=re.ASCII)
-            path = Path(temporary).replace(directory / name)
-        finally:
-            Path(temporary).unlink(missing_ok=True)
+        for chunk in _chunks(self.spool):
+            digest.update(chunk)
+        name = re.sub(r"[^\w.]+", "-", f"errant-{server}-{digest.hexdigest()[:12]}.binlog", flags=re.ASCII)
+        with whole_file(directory / name) as file:
+            file.write(BINLOG_MAGIC)
+            file.writelines(_chunks(self.spool))
         fsync_directory(directory)
-        return path.absolute()
+        return (directory / name).absolute()
 
 
 @contextlib.contextmanager

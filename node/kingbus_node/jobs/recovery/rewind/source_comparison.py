@@ -36,6 +36,7 @@ from kingbus_node.jobs.copies.verify.verdict import Finding, Verdict
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
+from kingbus_node.util.listing import list_some
 
 _SHOWN: Final = 5
 _ROW_CONFLICTS: Final = (
@@ -175,5 +176,4 @@ class SourceComparison:
 
 
 def _summary(findings: Sequence[Finding]) -> str:
-    more = f"; and {len(findings) - _SHOWN:,} more" if len(findings) > _SHOWN else ""
-    return "; ".join(map(str, findings[:_SHOWN])) + more
+    return list_some(list(map(str, findings)), _SHOWN, "; ")

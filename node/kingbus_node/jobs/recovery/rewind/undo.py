@@ -16,9 +16,7 @@ from typing import Final, Self
 
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.dba.row_events import (
-    CLOSING_STATEMENT,
-)
+from kingbus_node.dbserver.dba.row_events import CLOSING_STATEMENT
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
