@@ -18,7 +18,7 @@ from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.jobs.changes.passwords.accounts import AccountChange, PasswordRejectedError
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
-from kingbus_node.jobs.recovery.rewind.copied_passwords import adopt_source_passwords
+from kingbus_node.jobs.recovery.rewind.new_copy import adopt_source_passwords
 from kingbus_node.util.addresses import Address
 
 OLD, NEW = b"Old-password-1", "N3w 'pass\\word\u00e9".encode()

@@ -70,7 +70,7 @@ def _xid(row: Mapping[str, str | None]) -> str:
 
 
 def read_non_transactional_tables(server: Queries) -> frozenset[TableName]:
-    """Return those that keep rows on the server's disk. A MEMORY table is empty after each restart."""
+    """Return the tables without transactions that keep rows on disk. A MEMORY table is empty after each restart."""
     rows = server.query(
         "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES "
         f"WHERE TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) AND ENGINE IN ('MyISAM', 'Aria', 'ARCHIVE', 'CSV')"

@@ -49,7 +49,7 @@ class FillJournal(CommandRecord):
     backup: str = ""  # the `SqlDump.name`; '' if the server was loaded by other means
     server_id: str = ""  # the one that the command has set. A server that has another has restarted
     settings: dict[str, str] = field(default_factory=dict)  # the original values of those that were changed
-    # For a copy that goes by position: see `provision.resume`. Older releases refuse a journal with these.
+    # For a copy that goes by position: see `resume`. Older releases refuse a journal with these.
     position: str = field(default="", metadata={"sparse": True})  # FILE:POSITION of the copy, before any replication
     boot: int = field(default=0, metadata={"sparse": True})  # when the server had started, in Unix seconds
 

@@ -16,13 +16,13 @@ from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.channels import TABLE_FILTERS, read_channels
-from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.fingerprints import ObjectName
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
+from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.jobs.copies.journal import unfinished_command
 from kingbus_node.jobs.copies.marking import describe_mark, marked_tables, remove_marks
 from kingbus_node.jobs.copies.verify.compare import compare_servers
@@ -174,11 +174,6 @@ class _ReplicaCheck:
 
 def _stand_still_together(first: DbaSession, second: DbaSession) -> bool:
     """Return whether two servers apply nothing, and have the same GTIDs. Then they need no source."""
-    channels = [read_channels(session) for session in (first, second)]
-    if any(channel.applying for own in channels for channel in own):
+    if any(channel.applying for session in (first, second) for channel in read_channels(session)):
         return False
-    one, other = (
-        read_gtids(session).data_position(is_replica=bool(own))
-        for session, own in zip((first, second), channels, strict=True)
-    )
-    return one == other
+    return read_data_position(first) == read_data_position(second)

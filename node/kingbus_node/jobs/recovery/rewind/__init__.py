@@ -5,7 +5,7 @@
 `automatic`         the process in which the leader runs a rewind by itself
 `joining`           their common end: the server gets its GTIDs, catches up, and is handed to the leader
 `source_comparison` compares the `affected` tables with the source, once the server has caught up
-`new_copy`          the data of a rebuild, whose accounts get their present passwords in `copied_passwords`
+`new_copy`          the data of a rebuild, in which the nodes' accounts get their present passwords
 `progress`          the record from which an interrupted command continues
 `returning_server`  the server's state and role, and how its writes are stopped
 `errant`            reads the errant transactions from its binlog
