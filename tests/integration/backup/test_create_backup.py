@@ -73,10 +73,10 @@ class Site:
         assert result.exit_code == 0, result.output
         return json.loads(result.stdout)
 
-    def chosen(self) -> tuple[int, str]:
+    def chosen(self, login=None) -> tuple[int, str]:
         """Take a backup without --from. Return the port of its server, and the messages."""
         admin = f"--admin=127.0.0.1:{self.node.admin_port}"
-        result = self.backup("create", admin, "--defaults-file", self.login, "-o", "json")
+        result = self.backup("create", admin, "--defaults-file", login or self.login, "-o", "json")
         assert result.exit_code == 0, result.output
         return Address.parse(json.loads(result.stdout)["server"]).port, result.stderr
 
@@ -317,6 +317,24 @@ def test_without_from_a_fitting_replica_is_chosen_or_else_the_source(
     replica.sql("SET sql_log_bin = 0", "DROP USER IF EXISTS root@'%', root@localhost, root@'127.0.0.1'")
     assert_skipped("root")  # the login is refused
     replica.kill()
+
+
+@pytest.mark.parametrize("site", [SOURCE[Flavor.MYSQL]], indirect=True)
+def test_replica_that_only_reported_itself_is_not_sent_the_password(site: Site, module_pool: Pool, tmp_path) -> None:
+    site.source.sql("CREATE USER dba IDENTIFIED BY 'secret'", "GRANT ALL ON *.* TO dba")
+    replica = module_pool.server(site.release)
+    replicate(replica, Upstream(site.node.port))
+    wait_caught_up(site.source, replica)
+    wait_gtids_archived(site.source, site.node)
+    login = tmp_path / "dba.cnf"
+    login.write_text("[client]\nuser=dba\npassword=secret\n")
+    port, messages = site.chosen(login)
+    assert port == site.source.port
+    assert f"Skipping 127.0.0.1:{replica.port}: it asks for your password" in messages
+    Login.read(login).connect(Address("127.0.0.1", replica.port)).close()  # now a challenge response is enough
+    assert site.chosen(login)[0] == replica.port
+    replica.kill()
+    site.source.sql("DROP USER dba")
 
 
 @pytest.mark.parametrize(

@@ -62,6 +62,10 @@ _PARSEC_MAX_COST: Final = 10
 """Limits the key derivation to about a million iterations, since an unverified server chooses their number."""
 
 
+class UnverifiedServerError(Refused):
+    """A request for the password itself, from a server that nothing identifies."""
+
+
 class NotCachedError(Refused):
     """A request for the password over TLS, from a server that is trusted only by its public key."""
 
@@ -116,7 +120,7 @@ class _FullAuthPlugin:
         """Return the password, or a request for the key to encrypt it with. Raises Refused for an untrusted server."""
         client = self._client
         if not self._trusts():
-            raise Refused(f"{client.host} {_UNVERIFIED} {_KEY_ADVICE}")
+            raise UnverifiedServerError(f"{client.host} {_UNVERIFIED} {_KEY_ADVICE}")
         if client.tls_version is None:
             self._key_requested = True
             return self.request

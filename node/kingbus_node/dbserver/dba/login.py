@@ -21,6 +21,7 @@ from typing import IO, Final, Self, get_args
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings, SourceTls, TlsMode
+from kingbus_node.dbserver.client.auth_plugins import UnverifiedServerError
 from kingbus_node.dbserver.client.connection import ServerConnection, read_password, read_user
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.option_file import Option, format_client_options, read_client_options
@@ -151,7 +152,7 @@ class Login:
             with contextlib.closing(Wakeup()) as wakeup:
                 return ServerConnection.open(address, settings, wakeup, account=(self.user, self.password))
         except Refused as error:
-            if self.is_node:
+            if self.is_node or isinstance(error, UnverifiedServerError):
                 raise
             message = str(error)
             for setting, option in _OPTION_NAMES.items():

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import closing
+from dataclasses import replace
 from typing import Final
 
 from kingbus_node.api.connection import AdminError
+from kingbus_node.dbserver.client.auth_plugins import UnverifiedServerError
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
@@ -23,35 +26,39 @@ from kingbus_node.util.addresses import MYSQL_PORT, Address
 _CATCH_UP_WAIT: Final = 5.0  # seconds
 
 
-def choose_server(context: JobContext, check: Callable[[Address], object]) -> Address:
-    """Return a replica that has caught up and passes `check`, or else the source, and say which. `check` raises
-    OperationError or ServerError. Raises OperationError.
+def choose_server(context: JobContext, check: Callable[[Address, Login], object]) -> tuple[Address, Login]:
+    """Return a replica that has caught up and passes `check`, or else the source, with the login for it, and say which.
+    `check` raises OperationError or ServerError. Raises OperationError.
     """
-    note, login = context.observer.note, context.login
+    note = context.observer.note
     try:
         cluster, status = read_cluster(context.client), context.client.status()
     except (AdminError, OperationError) as error:
         raise OperationError(f"cannot choose a server: {str(error).rstrip('.')}. Or name one with --from") from error
     if cluster.by_position:
         note(f"Backing up the source {cluster.source}, because it has no GTIDs.")
-        return cluster.source
+        return cluster.source, context.login
     replicas = [replica for replica in status.replicas if replica.connected and replica.tables is None]
     reported = {Address(Address.parse(one.host).host, one.report_port) for one in replicas if one.report_port}
     # A candidate's configured address may work where the one that the nodes see does not, as behind NAT or with TLS.
     candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role == "candidate"]
     for address in dict.fromkeys([*sorted(reported.difference(candidates), key=str), *candidates]):
+        # Any user of the cluster can pose as a replica, so a reported address must prove itself to get the password.
+        login = context.login if address in candidates else replace(context.login, trusts_server=False)
         try:
             with closing(DbaSession(login, address, context.observer, job=Job.dumping(by_position=False))) as session:
                 _check_replica(session, cluster, {replica.server_id for replica in replicas})
-            check(address)
+            check(address, login)
+        except UnverifiedServerError:
+            note(f"Skipping {address}: it asks for your password, but has not proved its identity. Use --from for it.")
         except (OperationError, ServerError) as error:
             context.observer.check_interrupt()
             note(f"Skipping {address}: {str(error).rstrip('.')}.")
         else:
             note(f"Backing up the replica {address}.")
-            return address
+            return address, login
     note(f"Backing up the source {cluster.source}, because no replica fits.")
-    return cluster.source
+    return cluster.source, context.login
 
 
 def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collection[int]) -> None:

@@ -91,12 +91,12 @@ def create_backup(
     """
     login, catalog, command = context.login, context.open_archive(), request.command
 
-    def check_dump(server: Address) -> None:
+    def check_dump(server: Address, login: Login) -> None:
         _check_server(catalog, login, server, None)
         Dump(login, server)  # checks the account
 
     assert request.server is not None or command is None
-    address = request.server or choose_server(context, check_dump)
+    address, login = (request.server, login) if request.server else choose_server(context, check_dump)
     end, dialect, identity, filters, warnings = _check_server(catalog, login, address, command)
     running = _dump(catalog, end, login, address) if command is None else _command(command, login, address)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
