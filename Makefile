@@ -272,7 +272,7 @@ lock: venv ## regenerate requirements/*.txt from pyproject.toml (ARGS=--upgrade 
 .PHONY: crds
 crds: venv ## regenerate crds/*.yaml from the operator's model
 	$(PY) scripts/pod-schema > operator/kingbus_operator/api/pods.json
-	$(PY) -m kingbus_operator.api.crd > crds/binlogclusters.yaml
+	$(PY) -m kingbus_operator.main crd > crds/binlogclusters.yaml
 	$(PY) scripts/manifests --no-helm
 
 .PHONY: manifests

@@ -15,8 +15,9 @@ import click
 
 from kingbus_operator.api.crd import text
 from kingbus_operator.build.common import ANY_ADDRESS
-from kingbus_operator.kube.client import LoginError, login
-from kingbus_operator.shell.run import Options, run
+from kingbus_operator.kube.client import LoginError
+from kingbus_operator.shell.reconcile import Settings
+from kingbus_operator.shell.run import run
 
 _OPTION = "KINGBUS_OPERATOR"
 _OWN_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
@@ -90,23 +91,17 @@ def run_command(
 ) -> None:
     """Run the operator in the foreground, until SIGTERM."""
     _set_up_logs(log_level, log_format)
-    options = Options(
+    settings = Settings(
         image=image,
-        identity=identity or socket.gethostname(),
-        namespace=namespace or _own_namespace(),
-        namespaces=tuple(part.strip() for part in namespaces.split(",") if part.strip()),
-        port=port,
+        instance=identity or socket.gethostname(),
         cluster_domain=cluster_domain,
         operator_class=operator_class,
         max_updates=updates_at_once,
         listen_host="[::]" if ":" in os.environ.get("KUBERNETES_SERVICE_HOST", "") else ANY_ADDRESS,
     )
-
-    async def work() -> None:
-        await run(await login(), options)
-
+    watched = [part.strip() for part in namespaces.split(",") if part.strip()]
     try:
-        asyncio.run(work())
+        asyncio.run(run(settings, namespace or _own_namespace(), watched, port))
     except LoginError as error:
         raise click.ClickException(str(error)) from error
 

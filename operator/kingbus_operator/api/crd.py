@@ -1,6 +1,6 @@
 """The CustomResourceDefinition, generated from the model.
 
-``python -m kingbus_operator.api.crd`` prints it, and ``make crds`` writes it to ``crds/binlogclusters.yaml``.
+``kingbus-operator crd`` prints it, and ``make crds`` writes it to ``crds/binlogclusters.yaml``.
 
 The schema is structural (Kubernetes documentation, "Specifying a structural schema"): pydantic's JSON Schema without
 references, titles and nulls. A section that contains defaults has a default itself, so that the API server fills them
@@ -10,7 +10,6 @@ in. That default is written out in full, because rules are validated against def
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Mapping
 from functools import cache
 from importlib.resources import files
@@ -216,7 +215,3 @@ class _NoAliasDumper(yaml.SafeDumper):
 _NoAliasDumper.add_representer(
     FlowMapping, lambda dumper, data: dumper.represent_mapping("tag:yaml.org,2002:map", data, True)
 )
-
-
-if __name__ == "__main__":
-    sys.stdout.write(text())

@@ -142,9 +142,6 @@ class Names:
     def pod(self, ordinal: int) -> str:
         return f"{self.cluster}-{ordinal}"
 
-    def claim(self, ordinal: int) -> str:
-        return f"data-{self.pod(ordinal)}"
-
     def host(self, pod: str) -> str:
         return f"{pod}.{self.nodes}.{self.namespace}.svc"
 
@@ -190,6 +187,13 @@ def manifest(
     if annotations:
         metadata["annotations"] = dict(annotations)
     return {"apiVersion": api_version, "kind": kind, "metadata": metadata, **body}
+
+
+def with_metadata(body: Json, **fields: object) -> Json:
+    """Return a shallow copy of an object, with these fields of its metadata replaced."""
+    metadata = body["metadata"]
+    assert isinstance(metadata, dict)
+    return {**body, "metadata": metadata | fields}
 
 
 def secret_volume(volume: str, name: str, *, optional: bool = False, only: Mapping[str, str] | None = None) -> Json:

@@ -7,7 +7,7 @@ from decimal import Decimal
 import yaml
 
 from kingbus_operator.api.quantity import quantity
-from kingbus_operator.api.types import Acknowledge, Endpoint, Flavor, Json, Rejoin, TlsMode, User
+from kingbus_operator.api.types import Acknowledge, Endpoint, Json, Rejoin, TlsMode, User
 from kingbus_operator.build.accounts import PUBLIC_KEY
 from kingbus_operator.build.common import (
     ADMIN_PORT,
@@ -36,7 +36,6 @@ _TLS_MODES = {
     TlsMode.VERIFY_CA: "verify-ca",
     TlsMode.VERIFY_IDENTITY: "verify-identity",
 }
-_FLAVORS = {Flavor.AUTO: "auto", Flavor.MYSQL: "mysql", Flavor.MARIADB: "mariadb"}
 _TABLES_DEFAULTS = {"views_and_triggers": True, "trust_statements": False}
 _MIN_FREE = Decimal(64 * 1024**2)
 _MIN_CACHE, _MAX_CACHE = Decimal(128 * 1024**2), Decimal(1024**3)
@@ -215,7 +214,7 @@ def _source(inputs: Inputs) -> Json:
     key_file = public_key_file(inputs, "source")
     return {
         "endpoints": [address(endpoint) for endpoint in source.endpoints],
-        "flavor": _FLAVORS[source.flavor],
+        "flavor": source.flavor.lower(),
         "user_file": f"{CONFIG_DIR}/source/username",
         "password_file": f"{CONFIG_DIR}/source/password",
         **({"public_key_file": key_file} if key_file else {}),

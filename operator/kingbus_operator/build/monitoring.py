@@ -9,7 +9,7 @@ from importlib.resources import files
 import yaml
 
 from kingbus_operator.api.types import Json
-from kingbus_operator.build.common import Inputs, manifest, selector
+from kingbus_operator.build.common import Inputs, labels, manifest, selector, with_metadata
 
 GROUP = "monitoring.coreos.com"
 _ANY_JOB = 'job=~".*"'
@@ -49,10 +49,7 @@ def prometheus_rule(inputs: Inputs) -> Json:
 def _labelled_manifest(inputs: Inputs, kind: str, spec: Json) -> Json:
     """Build an object with the labels of ``spec.monitoring``, by which a Prometheus selects it."""
     result = manifest(inputs, f"{GROUP}/v1", kind, inputs.cluster.name, spec=spec)
-    metadata = result["metadata"]
-    assert isinstance(metadata, dict)
-    metadata["labels"] = {**(inputs.cluster.spec.monitoring.labels or {}), **metadata["labels"]}
-    return result
+    return with_metadata(result, labels=(inputs.cluster.spec.monitoring.labels or {}) | labels(inputs.cluster.name))
 
 
 @cache

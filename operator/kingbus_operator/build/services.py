@@ -11,8 +11,10 @@ from kingbus_operator.build.common import (
     OWN,
     RAFT_PORT,
     Inputs,
+    labels,
     manifest,
     selector,
+    with_metadata,
 )
 
 _MYSQL: Json = {"name": "mysql", "port": MYSQL_PORT, "targetPort": "mysql", "protocol": "TCP"}
@@ -32,8 +34,8 @@ def leader_service(inputs: Inputs) -> Json:
 def replicas_service(inputs: Inputs) -> Json:
     """Build the Service ``<name>-replicas``, which selects every ready pod of this cluster."""
     template = inputs.cluster.spec.services.replicas
-    labels = {**selector(inputs.cluster.name), CLUSTER_LABEL: OWN}
-    return _service(inputs, inputs.names.replicas, template, {"selector": labels})
+    own = {**selector(inputs.cluster.name), CLUSTER_LABEL: OWN}
+    return _service(inputs, inputs.names.replicas, template, {"selector": own})
 
 
 def source_service(inputs: Inputs) -> list[Json]:
@@ -45,10 +47,8 @@ def source_service(inputs: Inputs) -> list[Json]:
     service = manifest(inputs, "v1", "Service", name, spec={"type": "ClusterIP", "ports": [port]})
     family = "IPv6" if inputs.listen_host.startswith("[") else "IPv4"
     endpoint_slice = manifest(inputs, "discovery.k8s.io/v1", "EndpointSlice", name, addressType=family)
-    metadata = endpoint_slice["metadata"]
-    assert isinstance(metadata, dict)
-    metadata["labels"] |= {"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": MANAGER}
-    return [service, endpoint_slice]
+    slice_labels = {"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": MANAGER}
+    return [service, with_metadata(endpoint_slice, labels=labels(inputs.cluster.name) | slice_labels)]
 
 
 def nodes_service(inputs: Inputs) -> Json:

@@ -20,7 +20,7 @@ from kubernetes.aio.config import ConfigException, load_incluster_config, load_k
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import MANAGER
 from kingbus_operator.kube.resources import OPTIONAL, RESOURCES, path
-from kingbus_operator.planning.observed import dig
+from kingbus_operator.planning.observed import dig, dig_list
 
 _TIMEOUT = aiohttp.ClientTimeout(total=15, sock_connect=5)
 """Request timeout. Not `connect`, which includes the wait for a pooled connection, and that is long under load."""
@@ -174,8 +174,8 @@ class Api:
         """Return the kinds in ``OPTIONAL`` whose CRDs (cert-manager's, the Prometheus operator's) are installed."""
         found: list[str] = []
         for version in sorted({RESOURCES[kind].rpartition("/")[0] for kind in OPTIONAL}):
-            served = (await self._find(f"/apis/{version}") or {}).get("resources")
-            found += [str(resource["kind"]) for resource in served] if isinstance(served, list) else []
+            served = dig_list(await self._find(f"/apis/{version}"), "resources")
+            found += [str(resource["kind"]) for resource in served]
         return frozenset(found).intersection(OPTIONAL)
 
     async def _find(self, url: str) -> Json | None:

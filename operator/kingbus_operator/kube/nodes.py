@@ -27,6 +27,7 @@ from kingbus_operator.planning.observed import (
     SavedErrantView,
     SourceView,
     dig,
+    dig_list,
     number,
 )
 
@@ -128,8 +129,7 @@ class HttpNodes:
         response = await self._call(target, "POST", "/v1/init", body)
         if dig(response, "fetching"):
             raise NodeError(f"{target.host} is still reading the archive")
-        warnings = dig(response, "warnings")
-        return [*filter(None, map(_text, warnings[:_MAX_WARNINGS]))] if isinstance(warnings, list) else []
+        return [*filter(None, map(_text, dig_list(response, "warnings")[:_MAX_WARNINGS]))]
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         await self._call(target, "POST", "/v1/members", {"name": name, "address": address})
@@ -195,13 +195,10 @@ class HttpNodes:
 def node_view(status: Mapping[str, object], settings: Mapping[str, object], host: str = "") -> NodeView:
     """Parse ``GET /v1/status`` and a leader's ``GET /v1/source``. `host` is the node's verified host name."""
     members = status.get("members")
-    replicas = status.get("replicas")
     lag = dig(status, "source", "lag_seconds")
     semi_sync = dig(status, "source", "semi_sync")
     stored = dig(settings, "settings")
     configured = dig(stored, "endpoints")
-    warnings = settings.get("warnings")
-    reasons = status.get("reasons")
     state = _text(dig(status, "verdict", "state"))
     text = _text(dig(status, "verdict", "summary") or dig(status, "verdict", "text"))  # older nodes have no summary
     source = SourceView(
@@ -213,7 +210,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         configured=tuple(map(str, configured)) if isinstance(configured, list) else None,
         settings=stored if isinstance(stored, Mapping) else None,
         missing=_text(dig(settings, "missing")),
-        warnings=tuple(map(str, warnings)) if isinstance(warnings, list) else (),
+        warnings=tuple(map(str, dig_list(settings, "warnings"))),
     )
     return NodeView(
         role=str(status.get("role")),
@@ -221,13 +218,13 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         leader=_text(status.get("leader")),
         quorum=bool(status.get("quorum")),
         ready=bool(status.get("ready")),
-        reasons=tuple(str(item)[:1000] for item in reasons[:20]) if isinstance(reasons, list) else (),
-        members=tuple(_member(member, host) for member in members[:100]) if isinstance(members, list) else (),
+        reasons=tuple(str(item)[:1000] for item in dig_list(status, "reasons")[:20]),
+        members=tuple(_member(member, host) for member in dig_list(members)[:100]),
         source=source,
         executed=_text(dig(status, "gtid", "executed")) or "",
         purged=_text(dig(status, "gtid", "purged")) or "",
         position=_text(dig(status, "gtid", "position")),
-        replicas=len(replicas) if isinstance(replicas, list) else 0,
+        replicas=len(dig_list(status, "replicas")),
         protected=_parse_protection(status.get("protected")),
         archive=_archive(status.get("archive")),
         health=(state, text) if state and text else None,
@@ -249,7 +246,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
 
 
 def _last(items: object) -> list[object]:
-    return items[-_MAX_ITEMS:] if isinstance(items, list) else []
+    return dig_list(items)[-_MAX_ITEMS:]
 
 
 def _brief(item: object, *path: str) -> str:
@@ -285,8 +282,8 @@ def _config(status: object) -> ConfigView | None:
 
 
 def _parse_protection(status: object) -> tuple[str, str] | None:
-    state, reasons = _text(dig(status, "state")), dig(status, "reasons")
-    why = "; ".join(map(str, reasons[:20])) if isinstance(reasons, list) else ""
+    state = _text(dig(status, "state"))
+    why = "; ".join(map(str, dig_list(status, "reasons")[:20]))
     return None if state is None else (state, why[:_MAX_TEXT_LENGTH])
 
 

@@ -34,7 +34,6 @@ class Apply:
 class DeleteObject:
     """Deletion of an object that is no longer needed. With `version`, only if it is unchanged."""
 
-    api_version: str
     kind: str
     name: str
     uid: str
@@ -219,8 +218,6 @@ def subject(action: Action) -> str:
 
 INDEPENDENT = (LabelPod, AnnotatePod, PointLeaderService, OwnVolume, ExpandVolume, DeleteObject, DeleteBackupJob)
 """Actions that the rest of a plan does not depend on."""
-DISRUPTIVE = (RemoveMember, TransferLeadership, RestartPod, ReplaceVolume)
-"""Actions that temporarily reduce availability. A plan has at most one of them."""
 
 
 @dataclass(frozen=True, slots=True)

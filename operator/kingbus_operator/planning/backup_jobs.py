@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from kingbus_operator.api.types import Json
-from kingbus_operator.planning.observed import dig
+from kingbus_operator.planning.observed import dig, dig_list
 
 MAX_WAIT: Final = timedelta(hours=1)
 """Long enough for a slow pull, or for an autoscaler to add a host."""
@@ -48,8 +48,7 @@ def _waiting_reason(pod: Json) -> str:
     """Return Kubernetes' word for why a pod is pending, such as ImagePullBackOff or Unschedulable."""
     waiting = ("state", "waiting", "reason")
     for key, path in (("initContainerStatuses", waiting), ("containerStatuses", waiting), ("conditions", ("reason",))):
-        items = dig(pod, "status", key)
-        for item in items if isinstance(items, list) else ():
+        for item in dig_list(pod, "status", key):
             if reason := dig(item, *path):
                 return str(reason)
     return "Pending"

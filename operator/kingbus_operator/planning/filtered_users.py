@@ -18,7 +18,7 @@ import yaml
 
 from kingbus_operator.api.types import Access, Cluster, Spec, User
 from kingbus_operator.planning.actions import Problem
-from kingbus_operator.planning.observed import PodView, dig
+from kingbus_operator.planning.observed import PodView, dig, dig_list
 
 _NARROWING: Final = ("include", "exclude", "viewsAndTriggers")
 """The fields of ``tables`` without which a user receives more. The chart's admission policy names them too."""
@@ -54,10 +54,10 @@ def lost_filters(cluster: Cluster, passwords: Mapping[str, str]) -> dict[str, Pr
 def _applied_users(last_applied: str) -> dict[str, object]:
     """Return the items of ``access.users`` by name, as kubectl was given them."""
     try:
-        users = dig(json.loads(last_applied), "spec", "access", "users")
+        users = dig_list(json.loads(last_applied), "spec", "access", "users")
     except (ValueError, RecursionError):  # anyone can write an annotation
         return {}
-    return {str(dig(user, "name")): user for user in users} if isinstance(users, list) else {}
+    return {str(dig(user, "name")): user for user in users}
 
 
 def _dropped_field(user: User, applied: object) -> str | None:

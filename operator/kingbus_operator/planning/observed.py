@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import Any
 
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import ANY_ADDRESS, OWN, Certificates
@@ -241,6 +242,12 @@ def dig(body: object, *path: str | int) -> object:
     return body
 
 
+def dig_list(body: object, *path: str | int) -> list[Any]:
+    """Return the list at `path`, or an empty one if there is anything else."""
+    found = dig(body, *path)
+    return found if isinstance(found, list) else []
+
+
 def pod_annotation(statefulset: Json | None, annotation: str) -> object:
     return dig(statefulset, "spec", "template", "metadata", "annotations", annotation)
 
@@ -257,9 +264,7 @@ def key_of(manifest: Json) -> ObjectKey:
 
 def container_field(containers: object, key: str) -> object:
     """Return a field of the node's container from a pod's spec or status."""
-    if not isinstance(containers, list):
-        return None
-    return next((dig(found, key) for found in containers if dig(found, "name") == CONTAINER), None)
+    return next((dig(found, key) for found in dig_list(containers) if dig(found, "name") == CONTAINER), None)
 
 
 def number(value: object, default: int = 0) -> int:

@@ -23,7 +23,6 @@ from dataclasses import dataclass, replace
 from kingbus_operator.api import KIND
 from kingbus_operator.api.quantity import quantity
 from kingbus_operator.api.types import Json, Reclaim
-from kingbus_operator.build import certmanager, monitoring
 from kingbus_operator.build.common import (
     OTHER,
     OWN,
@@ -35,13 +34,13 @@ from kingbus_operator.build.common import (
     Names,
     labels,
     selector,
+    with_metadata,
 )
 from kingbus_operator.build.configmap import FILE, address, source_settings
 from kingbus_operator.build.objects import objects
 from kingbus_operator.build.rbac import role
 from kingbus_operator.build.statefulset import pod_template, template_version
 from kingbus_operator.planning.actions import (
-    DISRUPTIVE,
     Action,
     AddMember,
     Apply,
@@ -70,6 +69,7 @@ from kingbus_operator.planning.observed import (
     Observed,
     PodView,
     dig,
+    dig_list,
     key_of,
     number,
     ordinal_in,
@@ -106,10 +106,6 @@ class Plan:
     failures: tuple[str, ...] = ()
     """Errors of node commands that got no response. The next observation shows whether those nodes are gone."""
     updating: bool = False  # whether an operator update is in progress
-
-    @property
-    def disruptive(self) -> Action | None:
-        return next((action for action in self.actions if isinstance(action, DISRUPTIVE)), None)
 
 
 def plan(desired: Desired, observed: Observed) -> Plan:
@@ -253,9 +249,7 @@ def with_precondition(manifest: Json, live: Json | None) -> Json:
     or the CA of their certificates.
     """
     version = CREATE_ONLY if live is None else dig(live, "metadata", "resourceVersion")
-    metadata = manifest["metadata"]
-    assert isinstance(metadata, dict)
-    return {**manifest, "metadata": {**metadata, "resourceVersion": version}}
+    return with_metadata(manifest, resourceVersion=version)
 
 
 def may_write(desired: Desired, live: Json | None) -> bool:
@@ -273,8 +267,7 @@ def may_write(desired: Desired, live: Json | None) -> bool:
 
 
 def _owner(live: Json | None) -> Json | None:
-    owners = dig(live, "metadata", "ownerReferences")
-    return next((owner for owner in owners if owner.get("controller")), None) if isinstance(owners, list) else None
+    return next((owner for owner in dig_list(live, "metadata", "ownerReferences") if owner.get("controller")), None)
 
 
 def _name_conflicts(desired: Desired, observed: Observed, foreign: list[Json], claims: list[str]) -> Plan:
@@ -321,16 +314,11 @@ def _revoke_service_access(desired: Desired, observed: Observed, foreign: list[J
 
 def _delete_unused(desired: Desired, observed: Observed, manifests: list[Json]) -> Iterator[Action]:
     wanted = set(map(key_of, manifests))
-    optional = {
-        "PodMonitor": f"{monitoring.GROUP}/v1",
-        "PrometheusRule": f"{monitoring.GROUP}/v1",
-        "Certificate": f"{certmanager.GROUP}/v1",
-        "CronJob": "batch/v1",
-    }
+    optional = ("PodMonitor", "PrometheusRule", "Certificate", "CronJob")
     for (kind, name), live in observed.objects.items():
         owner = dig(live, "metadata", "ownerReferences", 0, "uid")
         if kind in optional and (kind, name) not in wanted and owner == desired.cluster.uid:
-            yield DeleteObject(optional[kind], kind, name, str(dig(live, "metadata", "uid")))
+            yield DeleteObject(kind, name, str(dig(live, "metadata", "uid")))
 
 
 def _update_labels(observed: Observed, view: Quorum | None) -> Iterator[Action]:
@@ -421,7 +409,7 @@ def _delete_removed_claims(desired: Desired, observed: Observed, view: Quorum | 
         if claim.ordinal < wanted or not gone or not claim.owned or claim.terminating:
             continue
         if claim.removed:
-            yield DeleteObject("v1", "PersistentVolumeClaim", claim.name, claim.uid, claim.version)
+            yield DeleteObject("PersistentVolumeClaim", claim.name, claim.uid, claim.version)
         elif claim.cluster == own:
             yield MarkVolume(claim.name, claim.uid, claim.version, own, removed=True)
 
@@ -439,17 +427,13 @@ def _update_source(
     changes = {key: value for key, value in settings.items() if stored is not None and stored.get(key) != value}
     if changes:
         yield SetSource(changes)
-    wanted, present = endpoints(desired), view.node.source.configured
     source = desired.cluster.spec.source
+    wanted, present = tuple(map(address, source.endpoints)), view.node.source.configured
     if source.has_failover and set(present) <= {*wanted, *map(address, source.failover.candidates)}:
         return  # with failover, the cluster decides which of them is the source
     # A leader trusts some servers only once its own file names them, which takes seconds if it reloads the file.
     if present != wanted and not (source.trusts_by_address and leader in reloading_pods(observed, statefulset)):
         yield SwitchSource(wanted)
-
-
-def endpoints(desired: Desired) -> tuple[str, ...]:
-    return tuple(map(address, desired.cluster.spec.source.endpoints))
 
 
 def _steps(
@@ -464,8 +448,7 @@ def _steps(
     """Yield the steps that are due to reach the desired `statefulset`, most urgent first; `plan` takes the first.
     `deferred`: an operator update is waiting, so restart pods only for spec changes.
     """
-    changing = [change for change in applied if change.kind == "StatefulSet"]
-    if changing:
+    if any(change.kind == "StatefulSet" for change in applied):
         yield Step("the StatefulSet is being updated")
         return
     live = observed.statefulset
@@ -598,10 +581,9 @@ def _scale_up(desired: Desired, observed: Observed, view: Quorum) -> Iterator[St
 def _wait_for_pods(
     desired: Desired, observed: Observed, view: Quorum | None, present: int, outdated: set[str]
 ) -> Iterator[Step]:
-    by_name = {pod.name: pod for pod in observed.pods}
     for ordinal in range(present):
         name = f"{desired.cluster.name}-{ordinal}"
-        pod = by_name.get(name)
+        pod = observed.pod(name)
         if pod is None or pod.terminating:
             yield Step(f"waiting for pod {name} to be recreated" if pod is not None else f"waiting for pod {name}")
         elif pod.stuck is not None and ordinal < desired.cluster.spec.replicas:

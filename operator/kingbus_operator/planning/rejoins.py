@@ -11,7 +11,7 @@ from typing import Final
 from kingbus_operator.api.types import Json, Source
 from kingbus_operator.build.configmap import address
 from kingbus_operator.planning.actions import Event
-from kingbus_operator.planning.observed import NodeView, RejoinView, SavedErrantView
+from kingbus_operator.planning.observed import NodeView, RejoinView, SavedErrantView, dig_list
 
 _OUTCOMES: Final = {
     "Rejoined": ("Normal", "FormerSourceRejoined"),
@@ -24,8 +24,8 @@ _OUTCOMES: Final = {
 def rejoin_status(source: Source, leader: NodeView | None, current: Json) -> Json:
     """Return ``rejoins`` and ``savedErrant``, or None for an empty one. Values stay while no leader reports them."""
     servers = {*map(address, (*source.endpoints, *source.failover.candidates))}
-    rejoins = {str(item["server"]): item for item in _items(current, "rejoins")}
-    saved = _items(current, "savedErrant")
+    rejoins = {str(item["server"]): item for item in dig_list(current, "rejoins")}
+    saved = dig_list(current, "savedErrant")
     if leader is not None:
         rejoins |= {rejoin.server: _rejoin(rejoin) for rejoin in leader.rejoins}
         saved = saved if leader.saved_errant is None else [*map(_saved, leader.saved_errant)]
@@ -53,20 +53,15 @@ def _saved(saved: SavedErrantView) -> Json:
 
 
 def rejoin_events(before: Json, after: Json) -> Iterator[Event]:
-    known = {item["id"] for item in _items(before, "savedErrant")}
-    for item in _items(after, "savedErrant"):
+    known = {item["id"] for item in dig_list(before, "savedErrant")}
+    for item in dig_list(after, "savedErrant"):
         if item["id"] not in known:
             yield Event("Warning", "ErrantTransactionsSaved", str(item["message"]))
-    reported = set(map(_attempt, _items(before, "rejoins")))
-    for item in _items(after, "rejoins"):
+    reported = set(map(_attempt, dig_list(before, "rejoins")))
+    for item in dig_list(after, "rejoins"):
         if item["state"] in _OUTCOMES and _attempt(item) not in reported:
             yield Event(*_OUTCOMES[str(item["state"])], str(item["message"]))
 
 
 def _attempt(item: Json) -> tuple[object, ...]:
     return item["server"], item["promotion"], item["state"]
-
-
-def _items(status: Json, key: str) -> list[Json]:
-    found = status.get(key)
-    return found if isinstance(found, list) else []

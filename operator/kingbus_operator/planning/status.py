@@ -24,15 +24,15 @@ from typing import Final
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import ADMIN_PORT, REPLACE_ANNOTATION, Names, selector
 from kingbus_operator.planning.actions import Event, Problem, subject
-from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig
+from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig, dig_list
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.rejoins import rejoin_events, rejoin_status
 from kingbus_operator.planning.volume_ownership import foreign_pods, own_cluster, required_volumes
 
 _MAX_TEXT_LENGTH = 4096
-_CREDENTIAL_PROBLEMS = ("SourceCredentialsSecretMissing", "SourceCredentialsKeyMissing")
 """Maximum length of a GTID set in the status. Sets can have thousands of intervals, and objects must stay small."""
+_CREDENTIAL_PROBLEMS = ("SourceCredentialsSecretMissing", "SourceCredentialsKeyMissing")
 _NO_LEADER_TIMEOUT = timedelta(seconds=60)
 """How long a cluster may have no leader before unreachable pods are reported."""
 _MAX_ARCHIVE_LAG: Final = timedelta(minutes=10)
@@ -122,8 +122,8 @@ def events(before: Json, after: Json) -> list[Event]:
         expected = not was and condition["reason"] in ("Pending", "NoLeader", "AsExpected", "Converged", "Routable")
         if expected or condition["reason"] == "AwaitingVoters":
             continue  # normal for a new cluster
-        good = (condition["status"] == "True") == (kind in _POSITIVE or kind == "Progressing") or kind == "Progressing"
-        reason = f"{kind}{condition['status']}" if condition["status"] != "Unknown" else f"{kind}Unknown"
+        good = kind == "Progressing" or (condition["status"] == "True") == (kind in _POSITIVE)
+        reason = f"{kind}{condition['status']}"
         result.append(Event("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
     leader, former = after.get("leader"), before.get("leader")
     if leader and leader != former:
@@ -477,8 +477,7 @@ def _to_json(condition: _Condition, generation: int, current: Json, now: str) ->
 
 
 def _by_type(current: Json) -> Mapping[str, Json]:
-    conditions = current.get("conditions")
-    return {str(dig(found, "type")): found for found in conditions} if isinstance(conditions, list) else {}
+    return {str(dig(found, "type")): found for found in dig_list(current, "conditions")}
 
 
 def _truncate(text: str) -> str:

@@ -17,7 +17,7 @@ from kingbus_operator.api import PLURAL
 from kingbus_operator.api.types import Approval, Json
 from kingbus_operator.build.common import CLUSTER_VARIABLE, RELEASE_ANNOTATION, SPEC_ANNOTATION
 from kingbus_operator.build.statefulset import CONTAINER
-from kingbus_operator.planning.observed import Desired, Observed, container_field, dig, pod_annotation
+from kingbus_operator.planning.observed import Desired, Observed, container_field, dig, dig_list, pod_annotation
 
 APPROVED_ANNOTATION = "kingbus.io/approved-update"
 """On a BinlogCluster: the release that its pods may be updated to immediately."""
@@ -60,11 +60,11 @@ def with_live_template(manifest: Json, observed: Observed, cluster: str) -> Json
     assert isinstance(spec, dict)
     mounts = container_field(dig(live, "spec", "containers"), "volumeMounts")
     # false if the template was overwritten
-    intact = isinstance(mounts, list) and any(dig(c, "name") == "data" for c in mounts)
+    intact = any(dig(c, "name") == "data" for c in dig_list(mounts))
     if _spec_digest(live) != _spec_digest(wanted) or not isinstance(live, dict) or not intact:
         return manifest
-    containers, image = dig(live, "spec", "containers"), container_field(dig(wanted, "spec", "containers"), "image")
-    assert isinstance(containers, list)
+    containers = dig_list(live, "spec", "containers")
+    image = container_field(dig(wanted, "spec", "containers"), "image")
     updated = [_with_cluster_id(c, cluster, image) if c.get("name") == CONTAINER else c for c in containers]
     return {**manifest, "spec": {**spec, "template": {**live, "spec": {**live["spec"], "containers": updated}}}}
 
@@ -73,8 +73,7 @@ def _with_cluster_id(container: Json, cluster: str, image: object) -> Json:
     """Return the node's container with the correct image and cluster id, in case they were edited."""
     if not cluster:
         return {**container, "image": image}
-    given = container.get("env")
-    variables = [c for c in given if c["name"] != CLUSTER_VARIABLE] if isinstance(given, list) else []
+    variables = [c for c in dig_list(container, "env") if c["name"] != CLUSTER_VARIABLE]
     return {**container, "image": image, "env": [*variables, {"name": CLUSTER_VARIABLE, "value": cluster}]}
 
 

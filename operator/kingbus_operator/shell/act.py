@@ -42,7 +42,7 @@ from kingbus_operator.planning.actions import (
     TransferLeadership,
 )
 from kingbus_operator.planning.observed import dig
-from kingbus_operator.planning.plan import CREATE_ONLY
+from kingbus_operator.planning.plan import CREATE_ONLY, with_precondition
 
 LEADER_MANAGER = "kingbus-leader"
 """The field manager of the leader Service's selector and term, for both nodes and the operator."""
@@ -75,7 +75,7 @@ class Actor:
         match action:
             case Apply(manifest, dry_run):
                 return await (self._dry_run(manifest) if dry_run else self._apply(manifest))
-            case DeleteObject(_, kind, name, uid, version):
+            case DeleteObject(kind, name, uid, version):
                 await self._api.delete(kind, namespace, name, uid, version)
             case DeleteBackupJob(job, uid, reason):
                 await self._api.delete("Job", namespace, job, uid)
@@ -146,17 +146,13 @@ class Actor:
                 raise
 
     async def _apply(self, manifest: Json) -> Event | None:
-        metadata, version = manifest["metadata"], dig(manifest, "metadata", "resourceVersion")
-        assert isinstance(metadata, dict)
+        name, version = str(dig(manifest, "metadata", "name")), dig(manifest, "metadata", "resourceVersion")
         if manifest["kind"] == "Service" and version != CREATE_ONLY:
             # Replace the ports first: an apply would keep another manager's ports, or collide with their names.
             changes = {key: dig(manifest, "spec", key) for key in ("type", "ports")}
             patch: Json = {"metadata": {"resourceVersion": version}, "spec": changes}
-            patched = await self._api.merge_patch("Service", self._cluster.namespace, str(metadata["name"]), patch)
-            manifest = {
-                **manifest,
-                "metadata": {**metadata, "resourceVersion": dig(patched, "metadata", "resourceVersion")},
-            }
+            patched = await self._api.merge_patch("Service", self._cluster.namespace, name, patch)
+            manifest = with_precondition(manifest, patched)
         return self._applied(manifest, await self._api.apply(manifest))
 
     def _address(self, pod: str) -> str:

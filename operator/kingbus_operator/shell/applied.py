@@ -16,7 +16,7 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import MANAGER
 from kingbus_operator.planning.actions import Apply, Event, Problem
 from kingbus_operator.planning.difference import APPLIED_ANNOTATION, Differences, differences
-from kingbus_operator.planning.observed import ObjectKey, Observed, dig, key_of
+from kingbus_operator.planning.observed import ObjectKey, Observed, dig, dig_list, key_of
 from kingbus_operator.planning.plan import Plan, with_precondition
 
 _CONTESTED_APPLIES: Final = 4
@@ -123,8 +123,7 @@ def _real_differences(manifest: Json, response: Json) -> Differences:
 
 
 def _has_other_manager(path: str, live: Json) -> bool:
-    fields = dig(live, "metadata", "managedFields")
-    for entry in fields if isinstance(fields, list) else ():
+    for entry in dig_list(live, "metadata", "managedFields"):
         is_own = dig(entry, "manager") == MANAGER and dig(entry, "operation") == "Apply"
         if not is_own and not dig(entry, "subresource"):
             found = [dig(entry, "fieldsV1")]
@@ -149,8 +148,7 @@ def _revert_problem(key: ObjectKey, manifest: Json, live: Json | None) -> Proble
 
 
 def _last_manager(live: Json | None, exclude: str = "") -> str:
-    fields = dig(live, "metadata", "managedFields")
-    written = [item for item in fields if dig(item, "subresource") != "status"] if isinstance(fields, list) else []
+    written = [item for item in dig_list(live, "metadata", "managedFields") if dig(item, "subresource") != "status"]
     entries = [item for item in written if dig(item, "manager") != exclude]
     last = max(entries, key=lambda entry: str(entry.get("time")), default=None)
     name = str(dig(last, "manager") or "an unknown manager")

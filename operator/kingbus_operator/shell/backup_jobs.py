@@ -8,13 +8,13 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.actions import DeleteBackupJob
 from kingbus_operator.planning.backup_jobs import stall_reason
-from kingbus_operator.planning.observed import dig
+from kingbus_operator.planning.observed import dig, dig_list
 
 
 async def stalled_backup_jobs(api: Api, namespace: str, cron_job: Json, now: datetime) -> list[DeleteBackupJob]:
     """Return the deletions of the jobs that block `cron_job` without running. Raises ApiError."""
-    active, found = dig(cron_job, "status", "active"), []
-    for reference in active if isinstance(active, list) else ():
+    found = []
+    for reference in dig_list(cron_job, "status", "active"):
         name, uid = str(dig(reference, "name")), str(dig(reference, "uid"))
         # Pods first: one that is gone by now has been counted in the job's status.
         pods = await api.list("Pod", namespace, {"batch.kubernetes.io/controller-uid": uid})

@@ -35,7 +35,16 @@ from kingbus_operator.kube.nodes import NodeError, Nodes, Target
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, filters_supported, lost_filters
-from kingbus_operator.planning.observed import ClaimView, ObjectKey, Observed, PodView, container_field, dig, ordinal_in
+from kingbus_operator.planning.observed import (
+    ClaimView,
+    ObjectKey,
+    Observed,
+    PodView,
+    container_field,
+    dig,
+    dig_list,
+    ordinal_in,
+)
 from kingbus_operator.shell.backup_jobs import stalled_backup_jobs
 from kingbus_operator.shell.source_services import source_services
 
@@ -196,8 +205,7 @@ async def _pod(
 
 
 def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
-    conditions = dig(body, "status", "conditions")
-    by_type = {dig(found, "type"): found for found in conditions} if isinstance(conditions, list) else {}
+    by_type = {dig(found, "type"): found for found in dig_list(body, "status", "conditions")}
     ready = by_type.get("Ready")
     since = dig(ready, "lastTransitionTime") or dig(body, "metadata", "creationTimestamp")
     end = dig(body, "metadata", "deletionTimestamp")
@@ -208,7 +216,7 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         uid=str(dig(body, "metadata", "uid")),
         ready=is_ready,
         terminating=end is not None,
-        overdue=end is not None and (now - _time(str(end))).total_seconds() >= _OVERDUE_SECONDS,
+        overdue=end is not None and (now - datetime.fromisoformat(str(end))).total_seconds() >= _OVERDUE_SECONDS,
         template=_text(dig(body, "metadata", "annotations", TEMPLATE_ANNOTATION)),
         restart_digest=_text(dig(body, "metadata", "annotations", RESTART_ANNOTATION)),
         release=_text(dig(body, "metadata", "annotations", RELEASE_ANNOTATION)),
@@ -220,7 +228,9 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         stuck=_stuck_reason(body, by_type),
         has_run=_has_run(body),
         started=container_field(dig(body, "status", "containerStatuses"), "started") is True,
-        unready_seconds=0.0 if is_ready or since is None else (now - _time(str(since))).total_seconds(),
+        unready_seconds=0.0
+        if is_ready or since is None
+        else (now - datetime.fromisoformat(str(since))).total_seconds(),
     )
 
 
@@ -243,23 +253,17 @@ def _has_run(body: Json) -> bool:
 
 
 def _env_cluster(variables: object) -> str:
-    given = variables if isinstance(variables, list) else []
-    return next((str(dig(variable, "value")) for variable in given if dig(variable, "name") == CLUSTER_VARIABLE), "")
+    return next((str(dig(item, "value")) for item in dig_list(variables) if dig(item, "name") == CLUSTER_VARIABLE), "")
 
 
 def _text(value: object) -> str | None:
     return None if value is None else str(value)
 
 
-def _time(text: str) -> datetime:
-    return datetime.fromisoformat(text.replace("Z", "+00:00"))
-
-
 def _is_foreign(claim: Json, expected: Mapping[str, str]) -> bool:
     """Return whether a claim has labels but not ours, or an owner that cannot be part of a cluster."""
-    labels, owners = dig(claim, "metadata", "labels"), dig(claim, "metadata", "ownerReferences")
-    kinds = {ref.get("kind") for ref in owners} if isinstance(owners, list) else set()
-    others = kinds - {KIND, "StatefulSet", "Pod"}
+    labels, owners = dig(claim, "metadata", "labels"), dig_list(claim, "metadata", "ownerReferences")
+    others = {ref.get("kind") for ref in owners} - {KIND, "StatefulSet", "Pod"}
     return bool(others) or (isinstance(labels, dict) and not labels.items() >= expected.items())
 
 
@@ -312,22 +316,20 @@ async def _claims(api: Api, cluster: Cluster, bodies: list[Json], own: object) -
 
 def _own_statefulset(cluster: Cluster, statefulset: Json | None) -> object:
     """Return the StatefulSet's uid, or None if an earlier BinlogCluster of this name owns it."""
-    owners = dig(statefulset, "metadata", "ownerReferences")
-    former = isinstance(owners, list) and any(ref.get("uid") != cluster.uid for ref in owners if ref.get("controller"))
+    owners = dig_list(statefulset, "metadata", "ownerReferences")
+    former = any(ref.get("uid") != cluster.uid for ref in owners if ref.get("controller"))
     return None if former else dig(statefulset, "metadata", "uid")
 
 
 def _has_old_statefulset(body: Json, own: object) -> bool:
     """Return whether a pod or claim belongs to a StatefulSet other than the current one."""
-    owners = dig(body, "metadata", "ownerReferences")
-    sets = [ref for ref in owners if ref.get("kind") == "StatefulSet"] if isinstance(owners, list) else []
+    sets = [ref for ref in dig_list(body, "metadata", "ownerReferences") if ref.get("kind") == "StatefulSet"]
     return any(ref.get("uid") != own for ref in sets)
 
 
 def _is_owned(body: Json, uid: str, *, former: bool = False) -> bool:
     """Return whether this BinlogCluster owns an object, or, with `former`, whether another one does."""
-    owners = dig(body, "metadata", "ownerReferences")
-    clusters = [ref for ref in owners if ref.get("kind") == KIND] if isinstance(owners, list) else []
+    clusters = [ref for ref in dig_list(body, "metadata", "ownerReferences") if ref.get("kind") == KIND]
     return any((ref.get("uid") != uid) is former for ref in clusters)
 
 
@@ -445,14 +447,10 @@ def _query_as_unmounted(cluster: Cluster, pods: list[Json]) -> set[str]:
 
 def _projected_paths(pod: Json) -> set[object]:
     """Return the files that a pod's projected volumes take from single keys of Secrets."""
-
-    def items(value: object) -> list[object]:
-        return value if isinstance(value, list) else []
-
     return {
         dig(source, "secret", "items", 0, "path")
-        for volume in items(dig(pod, "spec", "volumes"))
-        for source in items(dig(volume, "projected", "sources"))
+        for volume in dig_list(pod, "spec", "volumes")
+        for source in dig_list(volume, "projected", "sources")
     }
 
 

@@ -5,13 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
-
-from kubernetes.aio.client import Configuration
 
 from kingbus_operator.api import KIND
-from kingbus_operator.build.common import ANY_ADDRESS
-from kingbus_operator.kube.client import Api, ApiError
+from kingbus_operator.kube.client import Api, ApiError, login
 from kingbus_operator.kube.nodes import HttpNodes
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.shell.health import HealthServer
@@ -27,34 +23,14 @@ log = logging.getLogger(__name__)
 _RELIST_INTERVAL = 60.0
 
 
-@dataclass(frozen=True, slots=True)
-class Options:
-    image: str
-    identity: str
-    namespace: str  # namespace of the operator and its Lease
-    namespaces: tuple[str, ...] = ()  # namespaces to watch; empty for all
-    port: int = 8081
-    cluster_domain: str = "cluster.local"
-    operator_class: str = ""
-    listen_host: str = ANY_ADDRESS
-    max_updates: int = 1
-
-
-async def run(configuration: Configuration, options: Options) -> None:
-    """Run until SIGTERM or SIGINT."""
+async def run(settings: Settings, lease_namespace: str, namespaces: Sequence[str], port: int) -> None:
+    """Watch `namespaces`, or else all, until SIGTERM or SIGINT. `port` is for the probes. Raises LoginError."""
+    configuration = await login()
     stop, watching = asyncio.Event(), asyncio.Event()
     stop_on_signals(stop)
     metrics = Metrics()
     async with Api(configuration) as api, HttpNodes() as nodes:
-        lease = Lease(api, options.namespace, options.identity)
-        settings = Settings(
-            options.image,
-            options.identity,
-            options.cluster_domain,
-            options.operator_class,
-            options.listen_host,
-            options.max_updates,
-        )
+        lease = Lease(api, lease_namespace, settings.instance)
         reconciler = Reconciler(api, nodes, settings, metrics, lambda: lease.held, api.now)
         queue = Queue(reconciler.reconcile, metrics)
 
@@ -70,15 +46,15 @@ async def run(configuration: Configuration, options: Options) -> None:
 
         tasks = {
             asyncio.create_task(lease.run(gained, lost), name="lease"),
-            asyncio.create_task(watch(queue, configuration, options.namespaces, watching, stop), name="watches"),
-            asyncio.create_task(_relist(api, queue, options.namespaces), name="relist"),
+            asyncio.create_task(watch(queue, configuration, namespaces, watching, stop), name="watches"),
+            asyncio.create_task(_relist(api, queue, namespaces), name="relist"),
         }
 
         def failure() -> str | None:
             ended = [task.get_name() for task in tasks if task.done()]
             return f"tasks have stopped: {', '.join(ended)}" if ended else None
 
-        async with HealthServer(metrics, failure, watching.is_set).serve(options.port):
+        async with HealthServer(metrics, failure, watching.is_set).serve(port):
             try:
                 await stop.wait()
             finally:

@@ -66,6 +66,15 @@ from kingbus_operator.planning.volume_ownership import is_successor, own_cluster
 NAME = "orders"
 
 
+def disruptive(planned: Plan) -> Action | None:
+    """Return the action that temporarily reduces availability, and check that a plan has at most one."""
+    found = [
+        a for a in planned.actions if isinstance(a, RemoveMember | TransferLeadership | RestartPod | ReplaceVolume)
+    ]
+    assert len(found) <= 1, found
+    return next(iter(found), None)
+
+
 def spec(**changes: object) -> Spec:
     """Return the minimal spec, with top-level fields changed."""
     return Spec.model_validate(
@@ -245,10 +254,7 @@ class Model:
         seen = self.observed()
         new_id = f"cluster-{next(self._numbers)}"
         result = plan(replace(self.wanted, new_cluster_id=new_id), seen)
-        disruptive = [
-            a for a in result.actions if isinstance(a, RemoveMember | TransferLeadership | RestartPod | ReplaceVolume)
-        ]
-        assert len(disruptive) <= 1, disruptive
+        disruptive(result)
         view = quorum(seen)
         for action in result.actions[:steps]:
             self.history.append(action)
@@ -309,7 +315,7 @@ class Model:
                 self.endpoints = endpoints
             case SetSource(changes):
                 self.settings |= changes
-            case DeleteObject(_, "PersistentVolumeClaim", object_name, claim_uid):
+            case DeleteObject("PersistentVolumeClaim", object_name, claim_uid):
                 ordinal = _ordinal(object_name)
                 old = self.claims[ordinal]
                 assert old.uid == claim_uid
@@ -318,7 +324,7 @@ class Model:
                 )
                 assert all(name(ordinal) not in raft.members for raft in self._own_clusters())
                 del self.claims[ordinal]
-            case DeleteObject(_, kind, object_name, _):
+            case DeleteObject(kind, object_name, _):
                 del self.objects[kind, object_name]
 
     def _mark(self, mark: MarkVolume) -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 from support.kube.fake_raft import Disk, FakeRaft
-from unit.operator.model import NAME, Claim, Model, desired, name, running
+from unit.operator.model import NAME, Claim, Model, desired, disruptive, name, running
 
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import POD_NAME_LABEL
@@ -603,9 +603,9 @@ def test_volume_replacement_waits_for_member_removal_to_commit() -> None:
         return replace(pod, node=replace(pod.node, changing_members=True))
 
     waits = plan(world.wanted, replace(seen, pods=[undecided(pod) for pod in seen.pods]))
-    assert waits.disruptive is None
+    assert disruptive(waits) is None
     assert waits.progress == "waiting for a membership change to commit"
-    assert isinstance(plan(world.wanted, seen).disruptive, ReplaceVolume)
+    assert isinstance(disruptive(plan(world.wanted, seen)), ReplaceVolume)
 
 
 def test_volume_copies_from_another_namespace_are_recognized() -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.kube.fake_raft import Disk, FakeRaft, Member
-from unit.operator.model import NAME, Claim, Model, desired, name, running
+from unit.operator.model import NAME, Claim, Model, desired, disruptive, name, running
 
 from kingbus_operator.api.types import AccountRef, Compression, Json, Reclaim, SourceTls, TlsMode
 from kingbus_operator.build.common import TEMPLATE_ANNOTATION, labels
@@ -158,7 +158,7 @@ def test_ready_but_partitioned_pod_does_not_count_toward_quorum() -> None:
     world.reconcile()
     world.controller()
 
-    assert world.reconcile().disruptive == world.actions(RestartPod)[-1]
+    assert disruptive(world.reconcile()) == world.actions(RestartPod)[-1]
     assert [a.pod for a in world.actions(RestartPod) if isinstance(a, RestartPod)] == [far], f"{near} is needed"
 
 
@@ -261,7 +261,7 @@ def test_brief_leader_loss_restarts_no_pod() -> None:
         pod.unready = 5.0
 
     for _ in range(5):
-        assert plan(world.wanted, world.observed()).disruptive is None
+        assert disruptive(plan(world.wanted, world.observed())) is None
         world.reconcile()
         world.controller()
 
@@ -389,9 +389,9 @@ def test_volume_on_dead_node_is_replaced_by_force_on_request() -> None:
         pods = [replace(pod, terminating=True, overdue=True) if pod.ordinal == gone else pod for pod in observed.pods]
         return replace(observed, pods=pods)
 
-    assert plan(world.wanted, seen()).disruptive == RemoveMember(name(gone))
+    assert disruptive(plan(world.wanted, seen())) == RemoveMember(name(gone))
     world.rafts.remove(str(world.raft.leader), name(gone))
-    result = plan(world.wanted, seen()).disruptive
+    result = disruptive(plan(world.wanted, seen()))
     assert isinstance(result, ReplaceVolume)
     assert result.force, "without waiting for the pod"
 
@@ -403,8 +403,8 @@ def test_terminating_pod_does_not_count_toward_quorum() -> None:
     world.claims[unwanted].replace_requested = True
     seen = world.observed()
     ending = [replace(pod, terminating=True) if pod.ordinal == ends else pod for pod in seen.pods]
-    assert plan(world.wanted, replace(seen, pods=ending)).disruptive is None
-    assert plan(world.wanted, seen).disruptive == RemoveMember(name(unwanted))
+    assert disruptive(plan(world.wanted, replace(seen, pods=ending))) is None
+    assert disruptive(plan(world.wanted, seen)) == RemoveMember(name(unwanted))
 
 
 def test_member_with_deleted_claim_does_not_count_toward_quorum() -> None:
@@ -446,12 +446,12 @@ def test_pod_is_deleted_when_its_lost_claim_is_terminating() -> None:
     half = replace(seen, claims=[replace(claim, terminating=claim.ordinal == lost) for claim in seen.claims])
 
     result = plan(world.wanted, half)
-    assert isinstance(result.disruptive, RestartPod)
-    assert (result.disruptive.pod, result.disruptive.uid) == (name(lost), world.pods[lost].uid)
-    assert result.disruptive.bypass_budget, "no budget may keep it: it has lost its disk"
+    assert isinstance(disruptive(result), RestartPod)
+    assert (disruptive(result).pod, disruptive(result).uid) == (name(lost), world.pods[lost].uid)
+    assert disruptive(result).bypass_budget, "no budget may keep it: it has lost its disk"
 
     going = replace(half, pods=[replace(pod, terminating=pod.ordinal == lost) for pod in half.pods])
-    assert plan(world.wanted, going).disruptive is None
+    assert disruptive(plan(world.wanted, going)) is None
 
 
 def test_lost_volume_is_not_replaced_without_leader() -> None:

@@ -6,7 +6,7 @@ from dataclasses import asdict, replace
 
 import pytest
 from unit.operator.builders import inputs
-from unit.operator.model import Model, desired, spec
+from unit.operator.model import Model, desired, disruptive, spec
 from unit.operator.statuses import condition, status_of
 
 from kingbus_node.api.cluster import ConfigStatus
@@ -79,7 +79,7 @@ def test_change_is_in_progress_until_every_node_has_loaded_it(monkeypatch):
 
     seen = world.observed()
     missed_poll = plan(world.wanted, replace(seen, pods=[*seen.pods[:2], replace(seen.pods[2], node=None)]))
-    assert (missed_poll.disruptive, missed_poll.progress) == (None, condition(body, "Progressing")["message"])
+    assert (disruptive(missed_poll), missed_poll.progress) == (None, condition(body, "Progressing")["message"])
 
     world.pods[2].config = ConfigView("old", error="source.public_key_file: expected a key")
     assert (
