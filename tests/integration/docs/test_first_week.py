@@ -109,7 +109,6 @@ def add_an_archive_and_a_backup(dba, store):
         file.write(section.replace("https://minio.example.com:9000", real["endpoint"]))
     assert real["endpoint"] in (dba.cluster / "kingbus.yaml").read_text()
     dba.follow("set-up-the-archive")
-    dba.reader.words["--config kingbus.yaml"] = "--config cluster/kingbus.yaml"
     assert "Created backup" in dba.follow("take-a-backup", index=0)
     dba.wait_healthy("db1", "db2")
 

@@ -21,6 +21,7 @@ REFERENCE = "docs/reference/restore.md"
 RUN, CHECK = "## Run it", "## Check the result"
 TABLE = "docs/tasks/restore-a-table.md"
 BACKUP = "kingbus backup create --config kingbus.yaml --from db2:3306"
+ENVIRONMENT = "export KINGBUS_CLUSTER_DIR=$PWD\n"  # as `. cluster/env` does
 
 
 def contents(server: Server):
@@ -34,6 +35,7 @@ class Accident(ManualShop):
         (pool.directory / "bucket").mkdir()
         super().__init__(pool, flavor, {"archive": {"url": f"file://{pool.directory}/bucket", "interval": "100ms"}})
         self.new = self.server("new")
+        self.reader.preamble += ENVIRONMENT
         self.reader.servers["db2"] = self.source
         self.order("in backup")
         self.reader.type(BACKUP)
@@ -59,6 +61,7 @@ def test_backup_pages(pool: Pool, store: ObjectStore) -> None:
     with closing(ManualShop(pool, Flavor.MARIADB, {"archive": archive}, {"binlog-row-metadata": "FULL"})) as shop:
         reader, db2, spare, new = shop.reader, shop.replica("db2"), shop.server("spare"), shop.server("new")
         reader.words |= {"s3://binlogs/orders": archive["url"], "https://minio.example.com:9000": archive["endpoint"]}
+        reader.preamble += ENVIRONMENT
         for item in ("tea", "coffee"):
             shop.order(item)
             wait_caught_up(shop.source, db2)

@@ -340,6 +340,8 @@ class _Preparation:
             self._observer.step(f"Write {', '.join(map(str, named))}")
         if files.changes:
             self._source.session.perform(write, preview=lambda: None)  # the step has named the files
+        for note in files.notes:
+            self._observer.note_once(note)
 
     def _set_up_failover(self, server: ServerPlan, account_statements: dict[str, list[str]]) -> None:
         for user, statements in account_statements.items():
