@@ -166,6 +166,7 @@ CASES = {
     "new key": ([ZERO, SELL, "UPDATE t SET id = 7 WHERE id = 2"], ["id = 7"], []),
     "deleted since": ([ZERO, SELL, "DELETE FROM t WHERE id = 2"], [], []),
     "truncated since": ([ZERO, SELL, "TRUNCATE t"], [], []),
+    "truncated with a setting": ([ZERO, SELL, "/*M! SET STATEMENT lock_wait_timeout = 9 FOR */ TRUNCATE t"], [], []),
     "repaired since": ([ZERO, SELL, "UPDATE t SET price = 200 WHERE id = 2"], [], []),
     "two mistakes": ([ZERO, SELL, "!DELETE FROM t"], ["id = 2"], []),
     "skipped insert and delete": (["!INSERT INTO t VALUES (1, 9, 9)", "!DELETE FROM t WHERE id = 1", SELL], [], []),

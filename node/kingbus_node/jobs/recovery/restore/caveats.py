@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
+from kingbus_node.binlog.statement_kind import read_kind
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
@@ -45,13 +46,11 @@ def numbering_warnings(replayed: Iterator[SchemaChange], is_restored: Callable[[
 def numbered_table(change: SchemaChange) -> TableName | None:
     """Return the table to which a statement adds an AUTO_INCREMENT column, if it does."""
     tokens = change.tokens()
-    if tokens.advance() != "ALTER":
-        return None
-    tokens.skip("ONLINE", "IGNORE")
-    if not tokens.skip("TABLE"):
-        return None
-    tokens.skip("IF", "EXISTS")
     with suppress(NotUnderstoodError):
+        kind = read_kind(tokens)
+        if (kind.verb, kind.object) != ("ALTER", "TABLE"):
+            return None
+        tokens.skip("IF", "EXISTS")
         table, is_adding, depth = tokens.name(), False, 0
         follows_name = False  # a column can be called serial, too
         while token := tokens.advance():

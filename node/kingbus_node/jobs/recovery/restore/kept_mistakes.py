@@ -19,9 +19,9 @@ from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, chan
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.rows import ROW_EVENTS, Cell, Row, read_rows
+from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap, mapped_name
 from kingbus_node.binlog.table_names import ChangeKind, TableName
-from kingbus_node.binlog.tokens import Tokens
 from kingbus_node.binlog.values import decode_row
 from kingbus_node.binlog.walk import Chunks, LoggedEvent, walk_events
 from kingbus_node.dbserver.facts.tables import TableDefinition
@@ -136,8 +136,7 @@ class _Search:
         if gtid not in self._skipped and not self._tables:
             return
         changes = [change for change in changed_tables(statement) if self._is_restored(change.table)]
-        tokens = Tokens(statement.text, None, statement.sql_mode, truncated=False)
-        verb = tokens.advance()
+        verb, subject, _, is_temporary = statement_kind(statement.text, statement.sql_mode)
         if gtid in self._skipped:
             for name, kinds in changes:
                 if name.table is None:
@@ -147,7 +146,7 @@ class _Search:
                 elif verb == "ALTER":
                     self._table(name).is_altered = True
         elif touched := [name for name, _ in changes if name in self._tables]:
-            if verb == "TRUNCATE" or (verb == "DROP" and tokens.token == "TABLE"):
+            if verb == "TRUNCATE" or (verb == "DROP" and subject == "TABLE" and not is_temporary):
                 for name in touched:
                     self._rows.execute("DELETE FROM changed WHERE tab = ?", (self._tables[name].number,))
                     self._tables[name].is_traced = True
