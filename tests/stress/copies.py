@@ -35,7 +35,7 @@ from support.servers.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.fingerprints import ObjectName
+from kingbus_node.dbserver.fingerprints.model import ObjectName
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up

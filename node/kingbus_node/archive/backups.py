@@ -35,7 +35,8 @@ from kingbus_node.archive.verification_records import VerificationOutcome, Verif
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.dbserver.fingerprints import Fingerprints, decode_fingerprints, encode_fingerprints
+from kingbus_node.dbserver.fingerprints.model import Fingerprints
+from kingbus_node.dbserver.fingerprints.stored import decode_fingerprints, encode_fingerprints
 
 PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to

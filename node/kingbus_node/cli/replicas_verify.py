@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 from kingbus_node.cli.output import Format, print_data, print_result, printable
-from kingbus_node.dbserver.fingerprints import Difference, ObjectName
+from kingbus_node.dbserver.fingerprints.model import Difference, ObjectName
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import Address
 

@@ -17,7 +17,7 @@ from typing import Final
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT, Dialect, quote_name
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.fingerprints import neutralize_session
+from kingbus_node.dbserver.fingerprints.snapshot import neutralize_session
 
 TIME_LIMIT_ERRORS: Final = (1969, 3024)
 """MariaDB's and MySQL's errors for a statement that has exceeded `time_limit`."""

@@ -17,7 +17,8 @@ from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
-from kingbus_node.dbserver.fingerprints import Snapshot, compare_with_stored
+from kingbus_node.dbserver.fingerprints.compare import compare_with_stored
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.jobs.copies.dump import Dump

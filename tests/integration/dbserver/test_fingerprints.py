@@ -4,26 +4,18 @@ from __future__ import annotations
 
 import math
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.dbserver.fingerprints import (
-    Kind,
-    ObjectName,
-    Snapshot,
-    compare_snapshots,
-    compare_with_stored,
-    decode_fingerprints,
-    encode_fingerprints,
-    everything,
-    only_tables,
-    tables,
-    tables_outside_snapshot,
-    take_fingerprints,
-)
-from kingbus_node.dbserver.fingerprints.model import SPELLED_BY_SERIES, Part, digest
+from kingbus_node.dbserver.fingerprints import tables
+from kingbus_node.dbserver.fingerprints.compare import Findings, Pair, compare_with_stored, locate_rows
+from kingbus_node.dbserver.fingerprints.model import SPELLED_BY_SERIES, Kind, ObjectName, Part, digest, everything
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
+from kingbus_node.dbserver.fingerprints.stored import decode_fingerprints, encode_fingerprints
+from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.addresses import Address
@@ -68,6 +60,25 @@ def connect(server, user="root"):
 def server_dialect(server):
     with closing(connect(server)) as connection:
         return connection.dialect
+
+
+def only_tables(*names):
+    return {ObjectName.of_table("d", name) for name in names}.__contains__
+
+
+def compare_snapshots(expected, actual, scope=everything):
+    """Compare the tables of two snapshots, and name the rows that differ, as `replicas verify` does."""
+    findings, located = Findings(expected.dialect, actual.dialect), {}
+    originals, copies = (tables.Catalog(side, scope, expected.dialect, actual.dialect) for side in (expected, actual))
+    for name in findings.compare_tables(originals.types, copies.types):
+        original, copy = originals.open(name), copies.open(name)
+        findings.compare_definitions(name, original.digests, copy.digests)
+        chunks = original.finish(list(original.start_chunks()))
+        pairs = [Pair(keys, sums, copy.wait(copy.start(keys))) for keys, sums in chunks]
+        findings.compare_rows(copy, pairs)
+        located[name] = tuple(locate_rows(original, copy, [pair for pair in pairs if pair.expected != pair.actual]))
+    result = findings.result()
+    return replace(result, differences=[replace(one, ranges=located[one.name]) for one in result.differences])
 
 
 def texts(differences):
@@ -143,7 +154,7 @@ def test_smallest_change_to_a_value_is_seen(bed):
         f"CREATE TABLE t (id INT PRIMARY KEY, {columns})",
         f"INSERT INTO t SET id = 1, {', '.join(f'`{name}` = {old}' for name, (_, old, _) in values.items())}",
     )
-    scope = only_tables([("d", "t")])
+    scope = only_tables("t")
     unseen = []
     with bed.snapshot() as snapshot:
         for name, (_, _, new) in values.items():
@@ -402,8 +413,10 @@ def test_only_tables_with_rows_of_their_own_are_read(bed):
         "CREATE TABLE volatile (id INT PRIMARY KEY) ENGINE MEMORY",
     )
     assert bed.take().row_counts().keys() == {("d", "plain"), ("d", "part"), ("d", "volatile")}
-    with closing(connect(bed.server)) as connection:
-        assert sorted(name.name for name in tables_outside_snapshot(connection)) == ["part", "volatile"]
+    with bed.snapshot() as snapshot:
+        catalog = tables.Catalog(snapshot, everything, bed.dialect)
+        opened = [catalog.open(name) for name in sorted(catalog.types)]
+    assert [table.name.name for table in opened if table.has_rows and not table.has_snapshots] == ["part", "volatile"]
 
 
 @pytest.mark.parametrize("server", [name for name in RELEASES if name.startswith("mariadb")], indirect=True)
@@ -481,6 +494,6 @@ def test_other_series_leaves_out_only_what_it_spells_differently(bed, pool):
             f"CREATE TABLE u (id INT DEFAULT {default})",
         )
     with bed.snapshot() as expected, copy.snapshot() as actual:
-        result = compare_snapshots(expected, actual, only_tables([("d", "t"), ("d", "u")]))
+        result = compare_snapshots(expected, actual, only_tables("t", "u"))
     assert texts(result.differences) == ["table d.u has another definition (defaults)"]
     assert {one.parts for one in result.not_compared} == {(Part.COLLATIONS,)}

@@ -15,7 +15,7 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.sql_dump import rows
-from kingbus_node.dbserver.fingerprints import Kind
+from kingbus_node.dbserver.fingerprints.model import Kind
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies.dump import Dump

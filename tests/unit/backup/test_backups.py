@@ -34,7 +34,7 @@ from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli.app import main
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName, Part, digest, only_tables
+from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName, Part, digest
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.jobs.copies.backups import as_dump
 from kingbus_node.jobs.copies.dump_contents import DumpContents
@@ -244,9 +244,9 @@ def test_one_table_is_read_from_only_its_own_parts(make) -> None:
     for number in (0, 3):
         archive.part(backup_id, number).unlink()
     contents = DumpContents(as_dump(archive.store, backup), lambda: None)
-    assert b"".join(contents.only(only_tables([("shop", "b")])).chunks()) == rows[b"b"]
+    assert b"".join(contents.only(ObjectName.of_table("shop", "b").__eq__).chunks()) == rows[b"b"]
     with pytest.raises(OperationError, match="incomplete"):
-        list(contents.only(only_tables([("shop", "c")])).chunks())
+        list(contents.only(ObjectName.of_table("shop", "c").__eq__).chunks())
     archive.store.delete(backup_id)
     assert not list(archive.bucket.rglob(f"{backup_id}*"))
 

@@ -5,19 +5,20 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.fingerprints import (
+from kingbus_node.dbserver.fingerprints.model import (
+    Chunk,
     Comparison,
     Difference,
     DifferenceKind,
     Fingerprint,
     Fingerprints,
+    KeyRange,
     ObjectName,
-    decode_fingerprints,
-    describe_differences,
+    Part,
+    RowSum,
     describe_not_compared,
-    encode_fingerprints,
 )
-from kingbus_node.dbserver.fingerprints.model import Chunk, KeyRange, Part, RowSum
+from kingbus_node.dbserver.fingerprints.stored import decode_fingerprints, encode_fingerprints
 
 ORDERS = ObjectName.of_table("shop", "orders.\n😀")
 
@@ -56,9 +57,9 @@ def test_stored_bound_cannot_bring_sql_into_a_statement():
 def test_long_lists_are_cut_short():
     ranges = tuple(f"id = {number}" for number in range(7))
     rows = Difference(ObjectName.of_table("d", "t"), DifferenceKind.ROWS, (), 2000, 1993, ranges)
-    assert describe_differences([rows, rows, rows], limit=1) == (
+    assert str(rows) == (
         "table d.t has 1,993 rows instead of 2,000, at id = 0, at id = 1, at id = 2, at id = 3, at id = 4, "
-        "and in 2 more places; and 2 more"
+        "and in 2 more places"
     )
 
 

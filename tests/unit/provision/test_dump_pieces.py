@@ -8,7 +8,7 @@ from itertools import chain, repeat
 import pytest
 
 from kingbus_node.dbserver.dba.errors import OperationError
-from kingbus_node.dbserver.fingerprints import Kind
+from kingbus_node.dbserver.fingerprints.model import Kind
 from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.copies.loading.outline import DumpOutline

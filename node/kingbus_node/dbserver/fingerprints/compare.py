@@ -1,4 +1,4 @@
-"""Compares a snapshot with stored fingerprints, or with another snapshot.
+"""Compares a snapshot with stored fingerprints, and finds the rows in which the tables of two snapshots differ.
 
 Both sides of a table are summed up in the ranges of the expected side. Functions raise ServerError, and what a
 snapshot's tick raises.
@@ -63,37 +63,9 @@ def compare_with_stored(expected: Fingerprints, actual: Snapshot, scope: Scope =
             return lambda: None
         chunks = stored.chunks if stored.key == table.key_digest else _as_one(stored.chunks)
         started = {chunk.range: table.start(chunk.range) for chunk in chunks}
-
-        def finish() -> None:
-            pairs = _pairs(chunks, table, started)
-            findings.compare_rows(name, pairs, lambda: describe_ranges(table, _unequal(pairs)))
-
-        return finish
+        return lambda: findings.compare_rows(table, _pairs(chunks, table, started))
 
     for_each_table([actual], findings.compare_tables(objects.keys() - others.keys(), catalog.types.keys()), start)
-    return findings.result()
-
-
-def compare_snapshots(expected: Snapshot, actual: Snapshot, scope: Scope = everything) -> Comparison:
-    """Read both servers at the same time. Where few rows differ, name them."""
-    findings = Findings(expected.dialect, actual.dialect)
-    findings.compare_objects(read_other_objects(expected, scope), read_other_objects(actual, scope))
-    originals, copies = (Catalog(side, scope, expected.dialect, actual.dialect) for side in (expected, actual))
-
-    def start(name: ObjectName) -> Callable[[], None]:
-        original, copy = originals.open(name), copies.open(name)
-        findings.compare_definitions(name, original.digests, copy.digests)
-        if not (original.has_rows and copy.has_rows):
-            return lambda: None
-        read_pairs = _start_both(original, copy)
-
-        def finish() -> None:
-            pairs = read_pairs()
-            findings.compare_rows(name, pairs, lambda: locate_rows(original, copy, _unequal(pairs)))
-
-        return finish
-
-    for_each_table([expected, actual], findings.compare_tables(originals.types.keys(), copies.types.keys()), start)
     return findings.result()
 
 
@@ -128,14 +100,13 @@ class Findings:
         if parts := tuple(part for part in unequal if part in self._uncertain):
             self._not_compared.append(Difference(name, DifferenceKind.DEFINITION, parts))
 
-    def compare_rows(self, name: ObjectName, pairs: Sequence[Pair], locate: Callable[[], Sequence[str]]) -> None:
+    def compare_rows(self, table: Table, pairs: Sequence[Pair]) -> None:
         expected = RowSum.total([pair.expected for pair in pairs])
         actual = RowSum.total([pair.actual for pair in pairs])
         self._rows += expected.rows
         if expected != actual:
-            self._differences.append(
-                Difference(name, DifferenceKind.ROWS, (), expected.rows, actual.rows, tuple(locate()))
-            )
+            where = tuple(describe_ranges(table, _unequal(pairs)))
+            self._differences.append(Difference(table.name, DifferenceKind.ROWS, (), expected.rows, actual.rows, where))
 
     def result(self) -> Comparison:
         def in_order(found: Sequence[Difference]) -> tuple[Difference, ...]:
@@ -151,23 +122,13 @@ class Findings:
         return [name for name in expected if name in actual]
 
 
-def _start_both(
-    leader: Table, follower: Table, within: KeyRange = WHOLE_TABLE, rows: int = 0
-) -> Callable[[], list[Pair]]:
-    """Start to sum up both tables in the chunks of `leader`. Return the function that waits for the pairs."""
-    has_same_key = leader.key_digest == follower.key_digest
-    followed = {} if has_same_key else {WHOLE_TABLE: follower.start(WHOLE_TABLE)}
-    started = []
+def _sum_both(leader: Table, follower: Table, within: KeyRange, rows: int) -> list[Pair]:
+    """Sum up a range of two tables with the same key, in chunks that have that many `rows` of `leader`."""
+    started, followed = [], {}
     for chunk in leader.start_chunks(within, rows):
         started.append(chunk)
-        if has_same_key:
-            followed[chunk.range] = follower.start(chunk.range)
-
-    def finish() -> list[Pair]:
-        chunks = leader.finish(started, within)
-        return _pairs(chunks if has_same_key else _as_one(chunks), follower, followed)
-
-    return finish
+        followed[chunk.range] = follower.start(chunk.range)
+    return _pairs(leader.finish(started, within), follower, followed)
 
 
 def _as_one(chunks: Sequence[Chunk]) -> tuple[Chunk, ...]:
@@ -202,9 +163,9 @@ def _narrow(original: Table, copy: Table, pair: Pair) -> list[Pair]:
         return [pair]
     rows = -(-pair.most_rows // _PIECES)
     if pair.expected.rows >= pair.actual.rows:
-        pieces = _start_both(original, copy, pair.range, rows)()
+        pieces = _sum_both(original, copy, pair.range, rows)
     else:
-        swapped = _start_both(copy, original, pair.range, rows)()
+        swapped = _sum_both(copy, original, pair.range, rows)
         pieces = [Pair(keys, expected, actual) for keys, actual, expected in swapped]
     return _unequal(pieces) or [pair]  # a table outside the snapshot may have changed again
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple, Self
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dialect import Dialect, quote
+from kingbus_node.util.listing import list_some
 
 
 class Kind(StrEnum):
@@ -96,11 +97,6 @@ Scope = Callable[[ObjectName], bool]
 
 def everything(_name: ObjectName) -> bool:
     return True
-
-
-def only_tables(tables: Iterable[tuple[str, str]]) -> Scope:
-    """Return the scope of these tables, each of which is a database and a name."""
-    return frozenset(ObjectName.of_table(*table) for table in tables).__contains__
 
 
 Bound = tuple[str, ...]
@@ -222,3 +218,11 @@ class Comparison:
     tables: int  # expected, like the next two
     rows: int
     objects: int  # other than tables
+
+
+def describe_not_compared(comparison: Comparison) -> str:
+    """Return a sentence on the parts of definitions that could not be compared, or '' if there are none."""
+    names = [f"{one.name.label} ({', '.join(one.parts)})" for one in comparison.not_compared]
+    if not names:
+        return ""
+    return f"Not compared, because the two server versions may spell them differently: {list_some(names, 3, '; ')}."

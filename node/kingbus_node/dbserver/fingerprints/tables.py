@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD
 from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable
 from kingbus_node.dbserver.dba.databases import list_databases
-from kingbus_node.dbserver.dialect import Dialect, quote, quote_name
+from kingbus_node.dbserver.dialect import Dialect, quote_name
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.fingerprints.checksum import sum_of_rows
 from kingbus_node.dbserver.fingerprints.definition import table_digests
@@ -45,19 +45,6 @@ _T = TypeVar("_T")
 
 def user_databases(server: Queries) -> list[str]:
     return [name for name in list_databases(server) if name != "ndbinfo"]
-
-
-def tables_outside_snapshot(server: Queries) -> list[ObjectName]:
-    """Return the tables whose rows are compared, but are read as they are now: those of MyISAM, Aria or MEMORY."""
-    return [
-        ObjectName.of_table(database, str(name))
-        for database in user_databases(server)
-        for name, engine in server.query(
-            "SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES "
-            f"WHERE TABLE_SCHEMA = {quote(database)} AND TABLE_TYPE NOT IN ('VIEW', 'SEQUENCE')"
-        )
-        if engine and engine.lower() not in _WITH_SNAPSHOTS | WITHOUT_OWN_ROWS
-    ]
 
 
 class Catalog:

@@ -13,7 +13,7 @@ from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import version_number
-from kingbus_node.dbserver.fingerprints import Fingerprints
+from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.jobs.copies.accounts import check_series
 from kingbus_node.jobs.copies.fill import SqlDump
 

@@ -37,7 +37,9 @@ from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.management import read_provider
 from kingbus_node.dbserver.facts.work_in_progress import may_be_committing, read_ddl_sessions
-from kingbus_node.dbserver.fingerprints import Fingerprints, Snapshot, take_fingerprints
+from kingbus_node.dbserver.fingerprints.model import Fingerprints
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
+from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.jobs.copies.dump_source import (
     check_copyable,

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.fingerprints import Kind, ObjectName, Scope
+from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName, Scope
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.copies.loading.outline import SESSION, DumpOutline, OutlineEntry
 

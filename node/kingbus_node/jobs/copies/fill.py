@@ -18,7 +18,7 @@ from kingbus_node.dbserver.dba.managed_copy import FORGET_MANAGED_COPY, ManagedC
 from kingbus_node.dbserver.dba.position import reset_gtids
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings, set_statements
-from kingbus_node.dbserver.fingerprints import Fingerprints, Scope, everything
+from kingbus_node.dbserver.fingerprints.model import Fingerprints, Scope, everything
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.accounts import account_warnings

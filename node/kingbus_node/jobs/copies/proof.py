@@ -9,18 +9,18 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
-from kingbus_node.dbserver.fingerprints import (
+from kingbus_node.dbserver.fingerprints.compare import compare_with_stored
+from kingbus_node.dbserver.fingerprints.model import (
     Comparison,
     Difference,
     Fingerprints,
     Kind,
     ObjectName,
     Scope,
-    Snapshot,
-    compare_with_stored,
     describe_not_compared,
     everything,
 )
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof

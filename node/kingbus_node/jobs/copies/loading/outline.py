@@ -17,7 +17,7 @@ from kingbus_node.archive.backups import PART_BYTES
 from kingbus_node.binlog.changed_tables import ChangeParser, Statement
 from kingbus_node.binlog.tokens import NotUnderstoodError
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
-from kingbus_node.dbserver.fingerprints import Kind
+from kingbus_node.dbserver.fingerprints.model import Kind
 from kingbus_node.jobs.copies.loading.pieces import CODE_COMMENT, DumpPiece, PieceKind, read_pieces
 from kingbus_node.util.sql_syntax import ANSI_QUOTES, NO_BACKSLASH_ESCAPES
 from kingbus_node.util.zstd import zstd

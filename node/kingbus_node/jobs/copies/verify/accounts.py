@@ -9,8 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.fingerprints import Difference, Kind
-from kingbus_node.dbserver.fingerprints.model import Part
+from kingbus_node.dbserver.fingerprints.model import Difference, Kind, Part
 from kingbus_node.dbserver.provider_objects import is_provider_account
 from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS, kept_accounts
 

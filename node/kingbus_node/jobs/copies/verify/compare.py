@@ -10,8 +10,14 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.facts.memory_tables import read_unopened_memory_tables
-from kingbus_node.dbserver.fingerprints import Difference, DifferenceKind, Kind, ObjectName, describe_not_compared
-from kingbus_node.dbserver.fingerprints.model import Part
+from kingbus_node.dbserver.fingerprints.model import (
+    Difference,
+    DifferenceKind,
+    Kind,
+    ObjectName,
+    Part,
+    describe_not_compared,
+)
 from kingbus_node.dbserver.fingerprints.tables import user_databases
 from kingbus_node.jobs.copies.verify.accounts import SeparateAccounts
 from kingbus_node.jobs.copies.verify.definitions import settle_definitions

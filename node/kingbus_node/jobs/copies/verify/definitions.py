@@ -17,8 +17,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.ddl_counters import DdlCounters, read_ddl_counters
 from kingbus_node.dbserver.facts.gtids import read_gtids
-from kingbus_node.dbserver.fingerprints import Difference, Fingerprint, Kind, ObjectName
 from kingbus_node.dbserver.fingerprints.compare import Findings
+from kingbus_node.dbserver.fingerprints.model import Difference, Fingerprint, Kind, ObjectName
 from kingbus_node.jobs.copies.verify.servers import Servers
 from kingbus_node.jobs.copies.verify.survey import list_other_objects, list_tables
 from kingbus_node.jobs.copies.verify.verdict import Finding, Uncompared

@@ -18,7 +18,7 @@ from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.facts.channels import TABLE_FILTERS, read_channels
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_variable
-from kingbus_node.dbserver.fingerprints import ObjectName
+from kingbus_node.dbserver.fingerprints.model import ObjectName
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster

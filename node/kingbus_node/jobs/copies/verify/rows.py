@@ -20,9 +20,15 @@ from typing import Final
 from pymysql.constants import ER
 
 from kingbus_node.dbserver.errors import QueryError, ServerError
-from kingbus_node.dbserver.fingerprints import Difference, DifferenceKind, ObjectName
 from kingbus_node.dbserver.fingerprints.compare import Pair, describe_ranges, locate_rows
-from kingbus_node.dbserver.fingerprints.model import WHOLE_TABLE, KeyRange, RowSum
+from kingbus_node.dbserver.fingerprints.model import (
+    WHOLE_TABLE,
+    Difference,
+    DifferenceKind,
+    KeyRange,
+    ObjectName,
+    RowSum,
+)
 from kingbus_node.dbserver.fingerprints.tables import CHUNK_ROWS, Catalog, Table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.dbserver.write_hold import TIME_LIMIT_ERRORS, Hold, row_lock, table_lock, time_limit

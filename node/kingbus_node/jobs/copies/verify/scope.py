@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.fingerprints import Kind, ObjectName
+from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName
 
 TableTest = Callable[[TableName], bool]
 

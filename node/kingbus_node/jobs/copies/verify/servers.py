@@ -24,7 +24,7 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_variable
-from kingbus_node.dbserver.fingerprints import Snapshot
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.dbserver.write_hold import Hold, WriteHolder
 from kingbus_node.jobs.copies.source_binlog import other_history, served_position

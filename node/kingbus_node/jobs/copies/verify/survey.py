@@ -11,9 +11,8 @@ from typing import Final, TypeVar
 from pymysql.constants import ER
 
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.dbserver.fingerprints import Comparison, Fingerprint, ObjectName, Scope
 from kingbus_node.dbserver.fingerprints.compare import Findings, Pair
-from kingbus_node.dbserver.fingerprints.model import KeyRange, Part, RowSum
+from kingbus_node.dbserver.fingerprints.model import Comparison, Fingerprint, KeyRange, ObjectName, Part, RowSum, Scope
 from kingbus_node.dbserver.fingerprints.tables import Catalog, Table, for_each_table
 from kingbus_node.dbserver.fingerprints.take import read_other_objects
 from kingbus_node.jobs.copies.verify.servers import Servers

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import TypeAlias
 
-from kingbus_node.dbserver.fingerprints import Difference, ObjectName
+from kingbus_node.dbserver.fingerprints.model import Difference, ObjectName
 
 
 class Outcome(StrEnum):

@@ -19,7 +19,7 @@ from kingbus_node.dbserver.dba.grant_tables import activate_accounts
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.fingerprints import Kind, ObjectName
+from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName
 from kingbus_node.dbserver.provider_objects import is_provider_account
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.journal import Command

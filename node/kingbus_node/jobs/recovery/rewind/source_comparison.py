@@ -25,7 +25,7 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.identity import read_identity
-from kingbus_node.dbserver.fingerprints import Difference
+from kingbus_node.dbserver.fingerprints.model import Difference
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.copies.marking import marked_tables, remove_marks, set_mark
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, FillReport, Proof

@@ -11,7 +11,7 @@ from kingbus_node.binlog.table_names import ANY_TABLE, TableName, TablePattern, 
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dialect import quote_table
-from kingbus_node.dbserver.fingerprints import Kind, ObjectName
+from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies, Need
 from kingbus_node.util.listing import list_some
 
