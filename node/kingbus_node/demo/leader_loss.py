@@ -18,7 +18,7 @@ from pathlib import Path
 
 from rich.text import Text
 
-from kingbus_node.demo.nodes.cluster_process import three_nodes
+from kingbus_node.demo.nodes.cluster_process import state_of, three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.scenario import Scenario
@@ -142,11 +142,10 @@ class LeaderLossDemo(Scenario):
             )
             pulse = self._replicated_timestamp()
             lag = None if not pulse else time.time() - pulse
-        states = self._cluster.states()
         nodes = [
             Host(node.name, node.port, "", None)
-            if (state := states[node.name]) is None
-            else Host(node.name, node.port, state.role, state.executed)
+            if (state := state_of(node)) is None
+            else Host(node.name, node.port, state.role, state.gtid.executed.replace("\n", ""))
             for node in self._cluster.nodes
         ]
         return Snapshot(

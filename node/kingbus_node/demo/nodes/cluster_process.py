@@ -2,27 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
+from kingbus_node.api.cluster import Status
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings, SourceServer
 from kingbus_node.demo.waiting import wait_until
-
-
-@dataclass(frozen=True, slots=True)
-class NodeState:
-    """A node's own view of its state. ``executed`` is its GTID set on one line."""
-
-    name: str
-    role: str
-    term: int
-    leader: str | None
-    ready: bool
-    executed: str
-    commit_index: int
 
 
 class ClusterProcess:
@@ -33,10 +20,6 @@ class ClusterProcess:
 
     def __repr__(self) -> str:
         return f"<cluster of {len(self.nodes)}: {', '.join(map(repr, self.nodes))}>"
-
-    @property
-    def by_name(self) -> Mapping[str, NodeProcess]:
-        return {node.name: node for node in self.nodes}
 
     @property
     def running(self) -> list[NodeProcess]:
@@ -62,7 +45,7 @@ class ClusterProcess:
     def _bootstrap(self, timeout: float) -> None:
         """Create the cluster, unless it exists, as an administrator would: on the first node, which adds the others."""
         first, *others = self.nodes
-        if first.status(local=True)["cluster_id"]:
+        if first.local_status().cluster_id:
             return
         first.command("POST", "/v1/init", {"voters": len(self.nodes)})
         self.wait_leader(timeout)
@@ -75,15 +58,11 @@ class ClusterProcess:
         for node in self.running:
             wait_until(node.is_ready, timeout, f"{node!r} to be ready", found=node.log_tail)
 
-    def states(self) -> dict[str, NodeState | None]:
-        """Return each node's state by name; None for a node that does not respond."""
-        return {node.name: state_of(node) for node in self.nodes}
-
     def leader(self, among: Sequence[NodeProcess] | None = None) -> NodeProcess | None:
         """Return the node that claims to be leader in the highest term, or None."""
-        states = [state_of(node) for node in (self.nodes if among is None else among)]
-        leaders = [state for state in states if state is not None and state.role == "leader"]
-        return self.by_name[max(leaders, key=lambda state: state.term).name] if leaders else None
+        states = {node: state_of(node) for node in (self.nodes if among is None else among)}
+        terms = {node: state.term for node, state in states.items() if state is not None and state.role == "leader"}
+        return max(terms, key=lambda node: terms[node], default=None)
 
     def wait_leader(
         self,
@@ -129,21 +108,11 @@ def three_nodes(source: SourceServer, directory: Path, settings: Settings | None
     return ClusterProcess([NodeProcess(source, directory / name, name=name, settings=settings) for name in names])
 
 
-def state_of(node: NodeProcess) -> NodeState | None:
+def state_of(node: NodeProcess) -> Status | None:
     """Return a node's local status, or None if it does not respond."""
     if not node.running:
         return None
     try:
-        status = node.status(local=True)
+        return node.local_status()
     except OSError:
         return None
-    gtid, term, leader, index = status["gtid"], status["term"], status["leader"], status["commit_index"]
-    return NodeState(
-        name=node.name,
-        role=str(status["role"]),
-        term=term if isinstance(term, int) else 0,
-        leader=leader if isinstance(leader, str) else None,
-        ready=status["ready"] is True,
-        executed=str(gtid["executed"] or "").replace("\n", "") if isinstance(gtid, dict) else "",
-        commit_index=index if isinstance(index, int) else 0,
-    )

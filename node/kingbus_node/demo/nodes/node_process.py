@@ -15,9 +15,11 @@ from typing import Protocol, Self
 
 import yaml
 
+from kingbus_node.api.cluster import Status
 from kingbus_node.demo.child import Child, Process
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.util.typed_json import decode
 
 Settings = Mapping[str, Mapping[str, object]]
 """Node configuration by section, merged over the defaults key by key."""
@@ -189,10 +191,14 @@ class NodeProcess(Child):
         url = f"http://{self.host}:{self.admin_port}{path}"
         return urllib.request.Request(url, data=data, headers=headers, method=method)
 
+    def local_status(self) -> Status:
+        """Return the node's own view of the cluster. Raises OSError if the node does not respond."""
+        status: Status = decode(Status, self.status(local=True), new_names=True)
+        return status
+
     def executed_gtids(self) -> str:
         """Return the node's executed GTID set on one line. Raises OSError if the node does not respond."""
-        gtid = self.status(local=True)["gtid"]
-        return str(gtid["executed"] or "").replace("\n", "") if isinstance(gtid, dict) else ""
+        return self.local_status().gtid.executed.replace("\n", "")
 
     def stop(self, timeout: float = 60.0, signum: signal.Signals = signal.SIGTERM) -> None:
         """Stop the node with `signum`. Raises ``NodeFailed`` unless it exits with code 0 within `timeout`."""

@@ -110,17 +110,17 @@ class FailoverTopology:
 
     def wait_protected(self) -> None:
         """Wait until the source can fail without losing an acknowledged commit."""
-        wait_until(lambda: self._state() == "protected", _TIMEOUT, "the source to be protected", interval=0.1)
+        wait_until(self._is_protected, _TIMEOUT, "the source to be protected", interval=0.1)
 
     def post(self, path: str, body: Mapping[str, object]) -> tuple[int, Mapping[str, object]]:
         """POST a command to a running node, and return the response's status and body."""
         status, response = self.cluster.running[0].request("POST", path, body)
         return status, response if isinstance(response, dict) else {}
 
-    def _state(self) -> object:
+    def _is_protected(self) -> bool:
         leader = self.cluster.leader()
-        protected = None if leader is None else leader.status(local=True).get("protected")
-        return protected.get("state") if isinstance(protected, dict) else None
+        protected = None if leader is None else leader.local_status().protected
+        return protected is not None and protected.state == "protected"
 
     def _source_address(self) -> tuple[str, int] | None:
         source = self.source()

@@ -33,18 +33,18 @@ _SCHEMA = (
     "INSERT INTO shop.pulse VALUES (1, 0)",
 )
 _CUSTOMERS = 200
+_TRANSACTIONS_PER_SECOND = 120
 
 
 class Workload:
     """A thread that writes to ``source`` from ``start()`` to ``stop()``; the counters may be read at any time."""
 
-    def __init__(self, source: Server, *, transactions_per_second: float = 120.0, seed: int = 1) -> None:
+    def __init__(self, source: Server) -> None:
         self.rows = 0
         self.transactions = 0
         self.ddl_count = 0
         self._source = source
-        self._pause = 1 / transactions_per_second
-        self._random = random.Random(seed)
+        self._random = random.Random(1)
         self._started = 0.0
         self._stopping = threading.Event()
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="workload")
@@ -99,7 +99,7 @@ class Workload:
             for every, action in rare:
                 if step % every == 0:
                     action(cursor)
-            due += self._pause
+            due += 1 / _TRANSACTIONS_PER_SECOND
             self._stopping.wait(max(0.0, due - time.monotonic()))
 
     def _place_order(self, cursor: Cursor) -> None:
