@@ -259,7 +259,7 @@ class Node:
             known_replicas=known,
             users_file=self._users_file,
             scrub=scrub,
-            metrics=self._metrics,
+            count_corruption=self._metrics.count_corruption,
             archive=self._archive,
             archive_controller=self._archiver,
             archived_index=self.archived_index,

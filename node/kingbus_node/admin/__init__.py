@@ -1,1 +1,1 @@
-"""The admin HTTP API, for the status page, probes, Prometheus and the CLI. Start at `routes` and `views.Node`."""
+"""The admin HTTP API, for the status page, probes, Prometheus and the CLI. Start at `routes` and `backend`."""

@@ -41,9 +41,7 @@ from kingbus_node.store.entry import Entry, Flag, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, Part, StoredArchive
-from kingbus_node.store.state import (
-    LogState,
-)
+from kingbus_node.store.state import LogState
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.errors import CommandRejected
 

@@ -1,12 +1,12 @@
-"""Implements `views.Node`, the admin API's interface, on the components of a running node."""
+"""Supplies the responses of the admin API, and the counters behind the metrics, from a running node's components."""
 
 from __future__ import annotations
 
 import logging
 import shutil
 import time
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,8 +15,6 @@ from kingbus_node.admin import binlog_search, download
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
-from kingbus_node.admin.metrics import Metrics
-from kingbus_node.admin.views import Counters
 from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification, Binlog, BinlogPosition, RepairResult, Storage
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, QueryConnections, Status
 from kingbus_node.api.replicas import Replica
@@ -34,6 +32,7 @@ from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
+from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.serve.supervisor import Supervisor
@@ -58,9 +57,29 @@ _HEALTH_RPC = "verdict"
 _RPC_TIMEOUT = 3.0
 
 
+@dataclass(frozen=True, slots=True)
+class Counters:
+    """Totals since the node started, which appear only in metrics."""
+
+    leader_changes: int = 0
+    source_events: int = 0
+    source_bytes: int = 0
+    source_transactions: int = 0
+    source_reconnects: int = 0
+    semisync_acks: int = 0
+    clock_ahead: float | None = None
+    """Seconds by which this machine's clock is ahead of the source's; None if unknown."""
+    sent_bytes: int = 0
+    saved_bytes: int = 0
+    replica_errors: Mapping[int, int] = field(default_factory=dict)
+    """Errors sent to replicas, by MySQL error number."""
+    send_latency: LatencyHistogram = field(default_factory=LatencyHistogram)
+    """Time from the source's commit until it was sent to the replicas that had caught up."""
+
+
 @dataclass(kw_only=True, eq=False)
 class NodeBackend:
-    """The admin API's backend. Thread-safe. `views.Node` describes the methods."""
+    """The admin API's backend. Thread-safe."""
 
     live: LiveConfig
     watcher: ConfigWatcher
@@ -77,7 +96,7 @@ class NodeBackend:
     known_replicas: KnownReplicas
     users_file: UsersFileCheck
     scrub: Scrub
-    metrics: Metrics
+    count_corruption: Callable[[int], None]
     archive: ArchiveClient | None
     archive_controller: ArchiveController | None
     archived_index: Callable[[], int | None]  # as for `RetentionController`
@@ -92,6 +111,7 @@ class NodeBackend:
         return self.live.current
 
     def reload(self) -> ConfigStatus:
+        """Put this node's configuration and users files into effect now. Raises ``CommandRejected``."""
         status = self.watcher.reload()
         if status.error:
             raise CommandRejected(f"{self.config.node.name} keeps its previous configuration: {status.error}")
@@ -101,6 +121,7 @@ class NodeBackend:
         return status
 
     def unready_reasons(self) -> Iterator[str]:
+        """Yield why this node cannot serve replicas; nothing if it is ready."""
         if self.is_stopping():
             yield "the node is stopping"
         if not self.supervisor.workers_ready():
@@ -116,6 +137,7 @@ class NodeBackend:
             )
 
     def status(self) -> Status:
+        """Return this node's view of the cluster, with only its own replicas."""
         config, log, cluster = self.config, self.log, self.cluster
         members, source = admin_status.members(cluster), self.ingest.status()
         replicas, reasons = self.replicas(), [*self.unready_reasons()]
@@ -201,9 +223,11 @@ class NodeBackend:
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:
+        """Return whether applications should write to this server. Return False if this node cannot know."""
         return self.lease.unready_reason() is None and is_primary(self.config, self.log.state.metadata, server)
 
     def find_primary(self, servers: Sequence[str]) -> tuple[str | None, int] | None:
+        """Return which of `servers` to write to, if any, and as of which log entry. None if this node cannot know."""
         if self.lease.unready_reason() is not None:
             return None
         state = self.log.state
@@ -215,9 +239,11 @@ class NodeBackend:
         return admin_status.replicas(self.supervisor.connections.replicas(), self.reader, self.config.node.name)
 
     def stale_reason(self) -> str | None:
+        """Return why this node's data may be out of date, or None if it is caught up with a quorum. Does not block."""
         return self.lease.unready_reason()
 
     def leader_health(self) -> Health | None:
+        """Fetch the leader's health over the Raft connection. Return None if it does not respond within seconds."""
         try:
             response = rpc.call_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
         except rpc.RpcError as error:
@@ -248,6 +274,7 @@ class NodeBackend:
         return self.binlog_index.list_files()
 
     def find(self, timestamp: float | None, gtid: str | None) -> BinlogPosition:
+        """Return the first transaction from Unix time `timestamp` on, or else with `gtid`. Raises CommandRejected."""
         serve = self.config.serve
         return replace(
             binlog_search.find(self.reader, timestamp, gtid),
@@ -261,6 +288,7 @@ class NodeBackend:
         return download.binlog(self.reader, name, position)
 
     def errant_file(self, file_id: str) -> Iterator[bytes]:
+        """Return a file of `Status.saved_errant` in chunks. Raises ``CommandRejected`` before the first chunk."""
         return self.errant_files.read(file_id)
 
     @property
@@ -268,15 +296,17 @@ class NodeBackend:
         return self.config.node.data_dir / "log"
 
     def kill_replica(self, replica_id: str) -> bool:
+        """Close a replica's connections. Return False if no connected replica has this ID."""
         connections = [replica.connection for replica in self.replicas() if replica.id == replica_id]
         return KillOutcome.ENDED in [self.supervisor.kill(connection, None) for connection in connections]
 
     def forget_replica(self, replica_id: str) -> bool:
+        """Forget a disconnected replica. Return False if none has this ID."""
         return self.supervisor.connections.forget(replica_id)
 
     def report_corruption(self, corruptions: Corruptions) -> None:
         """Count and log corruption that a scrub or verification found, and repair it if another node has a copy."""
-        self.metrics.count_corruption(len(corruptions))
+        self.count_corruption(len(corruptions))
         for corruption in corruptions:
             logger.error(
                 "%s is corrupt at byte %s: %s", corruption["file"], corruption["offset"], corruption["problem"]
@@ -284,11 +314,13 @@ class NodeBackend:
             self.cluster.repairer.report(int(Path(str(corruption["file"])).stem), known=True)
 
     def bootstrap_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
+        """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises CommandRejected."""
         if self.bootstrapper is None:
             raise CommandRejected("archive.url is not set in this configuration")
         return self.bootstrapper(request, wait)
 
     def repair(self, segment: str) -> RepairResult:
+        """Repair the segment file of this name with a copy from another member. Raises ``CommandRejected``."""
         try:
             return RepairResult(segment, self.cluster.repair(int(Path(segment).stem)))
         except CopyError as error:

@@ -284,15 +284,13 @@ def _last_archived_before(reader: LogReader, files: Sequence[FileInfo], when: in
     """Return the index in `files` of the last archive-only file that starts before `when`, or 0, by bisection.
     It compares first transactions, because the times in the files' headers go back at a source switch.
     """
-    low, high = 0, sum(file.start_index < reader.first_local_index for file in files)
-    while low < high:
-        middle = (low + high) // 2
-        first = _first_since(reader, files[middle].start_index, 0)
-        if first is None or first.position.time >= when:
-            high = middle
-        else:
-            low = middle + 1
-    return max(0, low - 1)
+
+    def is_late(file: FileInfo) -> bool:
+        first = _first_since(reader, file.start_index, 0)
+        return first is None or first.position.time >= when
+
+    archived = sum(file.start_index < reader.first_local_index for file in files)
+    return max(0, bisect_left(files, True, hi=archived, key=is_late) - 1)
 
 
 def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:

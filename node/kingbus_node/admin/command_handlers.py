@@ -14,11 +14,11 @@ from typing import TypeVar
 from aiohttp import web
 
 from kingbus_node.admin import bodies
+from kingbus_node.admin.backend import NodeBackend
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
-from kingbus_node.admin.views import Node
 from kingbus_node.api.binlogs import BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
@@ -39,7 +39,7 @@ _T = TypeVar("_T")
 class CommandHandlers:
     """The handlers that parse a request and run its command. They run in the server's event loop."""
 
-    def __init__(self, node: Node, commands: AdminCommands, queries: QueryHandlers) -> None:
+    def __init__(self, node: NodeBackend, commands: AdminCommands, queries: QueryHandlers) -> None:
         self._node = node
         self._commands = commands
         self._queries = queries

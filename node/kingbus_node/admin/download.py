@@ -20,7 +20,9 @@ _CHUNK: Final = 1 << 20
 
 
 def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
-    """Return the file `name` in chunks, up to the last visible event: see `views.Node.binlog`."""
+    """Return a file's header, then its visible events from `position` on, in chunks. Raises ``CommandRejected`` before
+    the first chunk: 404 for an unknown file, 400 if no event starts at `position`.
+    """
     visible = reader.visible_index
     file = reader.file_by_name(name)
     if file is None:

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kingbus_node.admin.views import Counters
+from kingbus_node.admin.backend import Counters
 from kingbus_node.api.cluster import HistorySample, Status
 
 SAMPLE_INTERVAL: Final = 10.0  # seconds between samples

@@ -20,8 +20,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.registry import Collector
 
+from kingbus_node.admin.backend import Counters, NodeBackend
 from kingbus_node.admin.health import assess
-from kingbus_node.admin.views import Counters, Node
 from kingbus_node.api.cluster import HealthState, Status
 from kingbus_node.api.failover import RejoinState
 from kingbus_node.api.replicas import Replica
@@ -57,7 +57,7 @@ class Metrics:
     def count_corruption(self, count: int = 1) -> None:
         self._corruptions.inc(count)
 
-    def attach(self, node: Node) -> None:
+    def attach(self, node: NodeBackend) -> None:
         """Read the other metrics from ``node`` at each scrape. Call it once."""
         self._registry.register(_Snapshot(node, self._version))
 
@@ -83,7 +83,7 @@ class _Latencies(Collector):
 
 
 class _Snapshot(Collector):
-    def __init__(self, node: Node, version: str) -> None:
+    def __init__(self, node: NodeBackend, version: str) -> None:
         self._node = node
         self._version = version
 

@@ -14,13 +14,13 @@ from typing import TypeVar
 from aiohttp import web
 
 from kingbus_node.admin import page
+from kingbus_node.admin.backend import NodeBackend
 from kingbus_node.admin.health import assess
 from kingbus_node.admin.history import History, merge_samples
 from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
 from kingbus_node.admin.openapi import BINLOG
 from kingbus_node.admin.peers import HOP, Peers, merge_status
 from kingbus_node.admin.problems import problem
-from kingbus_node.admin.views import Node
 from kingbus_node.api.binlogs import ArchiveStatus, Binlog
 from kingbus_node.api.cluster import HistorySample, Status
 from kingbus_node.store.errors import RetryLaterError
@@ -35,7 +35,9 @@ _T = TypeVar("_T")
 class QueryHandlers:
     """The handlers that use this node's state, or merge that of all nodes. They run in the server's event loop."""
 
-    def __init__(self, name: str, node: Node, metrics: Metrics, history: History, peers: Callable[[], Peers]) -> None:
+    def __init__(
+        self, name: str, node: NodeBackend, metrics: Metrics, history: History, peers: Callable[[], Peers]
+    ) -> None:
         self._name = name
         self._node = node
         self._metrics = metrics

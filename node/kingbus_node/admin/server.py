@@ -19,6 +19,7 @@ from aiohttp import web
 
 from kingbus_node.admin import routes
 from kingbus_node.admin.auth import check_access, needs_token
+from kingbus_node.admin.backend import NodeBackend
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.connection_limit import ConnectionLimiter
@@ -29,7 +30,6 @@ from kingbus_node.admin.peers import Peers
 from kingbus_node.admin.problems import Handler, error_middleware, mute_bad_request_logs
 from kingbus_node.admin.query_handlers import QueryHandlers
 from kingbus_node.admin.verify import VerifyHandler
-from kingbus_node.admin.views import Node
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import StoreError
@@ -53,7 +53,7 @@ class AdminServer:
     """The server of the admin API of ``node``, whose name is ``name``."""
 
     def __init__(
-        self, settings: AdminSettings, name: str, node: Node, commands: AdminCommands, metrics: Metrics
+        self, settings: AdminSettings, name: str, node: NodeBackend, commands: AdminCommands, metrics: Metrics
     ) -> None:
         self._settings = settings
         self._name = name

@@ -10,15 +10,15 @@ from http import HTTPStatus
 
 from aiohttp import web
 
+from kingbus_node.admin.backend import NodeBackend
 from kingbus_node.admin.openapi import LINES
 from kingbus_node.admin.problems import problem
-from kingbus_node.admin.views import Node
 
 
 class VerifyHandler:
     """The handler that verifies the log in a subprocess and streams its output. One verification runs at a time."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeBackend) -> None:
         self._node = node
         self._verifying = False
 

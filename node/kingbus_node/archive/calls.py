@@ -41,7 +41,7 @@ class ArchiveState:
     objects: int = 0  # the number of archive objects
     bytes: int = 0  # their total size
     missing: int | None = None  # an entry that a reader requested and no object holds
-    earliest: int | None = None  # for this field and the next four, see `admin.views.ArchiveStatus`
+    earliest: int | None = None  # for this field and the next four, see `api.binlogs.ArchiveStatus`
     earliest_file: str = ""
     cold: bool = False
     last_backup: float | None = None

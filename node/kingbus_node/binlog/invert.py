@@ -130,11 +130,6 @@ def _kind(before: object, after: object) -> ChangeKind:
     return ChangeKind.DELETE if after is None else ChangeKind.UPDATE
 
 
-def read_changes(table: MappedTable, event: bytes, flavor: Flavor) -> Iterator[RowChange]:
-    """Yield the changes of a row event, in order. Also raises PartialJsonError."""
-    return read_run(table, event, flavor).changes()
-
-
 def read_run(table: MappedTable, event: bytes, flavor: Flavor) -> RowRun:
     """Return the changes of a row event. Also raises PartialJsonError."""
     flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")

@@ -46,11 +46,6 @@ def changed_keys(old: Config, new: Config) -> list[str]:
     return [".".join(keys) for (keys, before), (_, after) in pairs if before != after]
 
 
-def restart_keys(running: Config, wanted: Config) -> list[str]:
-    """Return the keys that a node cannot change from `running` to `wanted` without a restart."""
-    return changed_keys(with_live_keys(running, wanted), wanted)
-
-
 class LiveConfig:
     """The holder of the configuration in effect. Any thread may read `current`, once for each decision."""
 

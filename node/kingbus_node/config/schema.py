@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, field_validator, model_validator
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, model_validator
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticCustomError
 
@@ -39,12 +39,15 @@ _WILDCARD_HOSTS = ("0.0.0.0", "::")
 CONFLICT = "kingbus_contradiction"
 
 
-def _advertised(value: object, info: ValidationInfo, default_port: int) -> Address | None:
-    """Parse a section's ``advertise``, whose port defaults to that of its ``listen``."""
-    listen = info.data.get("listen")
-    return (
-        None if value is None else require_port(parse_address(value, default_port if listen is None else listen.port))
-    )
+def _advertised(default_port: int) -> BeforeValidator:
+    """Return the parser of a section's ``advertise``, whose port defaults to that of its ``listen``."""
+
+    def parse(value: object, info: ValidationInfo) -> Address | None:
+        listen = info.data.get("listen")
+        port = default_port if listen is None else listen.port
+        return None if value is None else require_port(parse_address(value, port))
+
+    return BeforeValidator(parse)
 
 
 def host_name() -> str:
@@ -95,7 +98,7 @@ class RaftSettings(_Section):
     """
 
     listen: Annotated[Address, with_default_port(RAFT_PORT)] | None = None
-    advertise: Address | None = None
+    advertise: Annotated[Address | None, _advertised(RAFT_PORT)] = None
     peers: object = None
     join: object = None
     election_timeout: Annotated[Duration, Field(ge=0.05, le=600)] = 1.0
@@ -104,11 +107,6 @@ class RaftSettings(_Section):
     copy_rate: Size = 200 * 1024**2
     tls: RaftTls = RaftTls()
     insecure: bool = False
-
-    @field_validator("advertise", mode="before")
-    @classmethod
-    def _default_advertise_port(cls, value: object, info: ValidationInfo) -> Address | None:
-        return _advertised(value, info, RAFT_PORT)
 
     @property
     def isolation(self) -> float:
@@ -132,7 +130,7 @@ class ServeSettings(_Section):
     """
 
     listen: Annotated[Address, with_default_port(MYSQL_PORT)] = Address("0.0.0.0", MYSQL_PORT)
-    advertise: Address | None = None
+    advertise: Annotated[Address | None, _advertised(MYSQL_PORT)] = None
     workers: Workers = "auto"
     server_id: ServerId = 101
     advertised_version: str = Field(default="auto", min_length=1, max_length=60, pattern=r"^[\x21-\x7e]+$")
@@ -141,11 +139,6 @@ class ServeSettings(_Section):
     max_connections: Annotated[Integer, Field(ge=1, le=100_000)] = 1000
     max_query_connections: Annotated[Integer, Field(ge=0, le=100_000)] = 100
     compression_algorithms: Compression = ("zlib", "zstd", "uncompressed")
-
-    @field_validator("advertise", mode="before")
-    @classmethod
-    def _default_advertise_port(cls, value: object, info: ValidationInfo) -> Address | None:
-        return _advertised(value, info, MYSQL_PORT)
 
     def worker_count(self, cpus: int) -> int:
         """Return the number of serve processes. ``auto``: one per CPU, less one for the core process, from 1 to 4."""

@@ -1,4 +1,4 @@
-"""The API responses that report on the source and its promotions, and the metadata that routes applications."""
+"""The cluster metadata that routes applications to the source, and that records its events."""
 
 from __future__ import annotations
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import io
 import logging
 import re
 import shutil
@@ -84,12 +85,9 @@ def _unknown(file_id: str, problems: Sequence[str] = ()) -> CommandRejected:
     return CommandRejected(text, Rejection.NOT_FOUND)
 
 
-def _id_of(file: BinaryIO) -> str:
-    """Return the ID of a file's contents, and go back to its start."""
-    file.seek(0)
-    digest = hashlib.sha256()
-    for chunk in iter(partial(file.read, _CHUNK), b""):
-        digest.update(chunk)
+def _id_of(file: io.BufferedReader) -> str:
+    """Return the ID of a file that has just been opened, and go back to its start."""
+    digest = hashlib.file_digest(file, "sha256")
     file.seek(0)
     return digest.hexdigest()[:12]
 

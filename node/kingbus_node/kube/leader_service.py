@@ -16,8 +16,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from collections.abc import Mapping
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
@@ -34,18 +33,10 @@ _MIN_BACKOFF = 0.05
 _MAX_BACKOFF = 1.0
 
 
-class Services(Protocol):
-    """The Kubernetes API calls that read and patch a Service or EndpointSlice; ``ServiceApi`` implements them."""
-
-    def get(self, name: str) -> Json: ...
-
-    def patch(self, name: str, operations: Sequence[Json], manager: str) -> Json: ...
-
-
 class LeaderService:
     """Points the Service named `service` at `pod` when this node is elected. The caller runs `thread`."""
 
-    def __init__(self, services: Services, service: str, pod: str) -> None:
+    def __init__(self, services: ServiceApi, service: str, pod: str) -> None:
         self._services = services
         self._service = service
         self._pod = pod
@@ -82,7 +73,7 @@ class LeaderService:
             self.thread.wait(leader_term)
 
 
-def select_pod(services: Services, service: str, pod: str, term: int) -> bool:
+def select_pod(services: ServiceApi, service: str, pod: str, term: int) -> bool:
     """Point the Service at `pod`, the leader of `term`. Return False if a later leader has set it. Raises ApiError."""
     found = services.get(service)
     metadata, spec = found.get("metadata"), found.get("spec")

@@ -18,7 +18,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.kube.dns import resolve
-from kingbus_node.kube.leader_service import MANAGER, Services, term_of, term_patch
+from kingbus_node.kube.leader_service import MANAGER, term_of, term_patch
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 logger = logging.getLogger(__name__)
@@ -47,7 +47,7 @@ class Routing:
 class SourceService:
     """Points the source Service at the writable server. The caller runs `thread`."""
 
-    def __init__(self, slices: Services, name: str, routing: Routing) -> None:
+    def __init__(self, slices: ServiceApi, name: str, routing: Routing) -> None:
         self._slices = slices
         self._name = name
         self._routing = routing

@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 
 
 class Backoff:
     """Delays that double from `initial` to `maximum` seconds, each shortened at random by up to half.
 
     All nodes of a cluster lose their source at the same time; the jitter keeps them from reconnecting at the same time.
-    `uniform(low, high)` is only for tests.
     """
 
-    def __init__(
-        self, initial: float, maximum: float, uniform: Callable[[float, float], float] = random.uniform
-    ) -> None:
+    def __init__(self, initial: float, maximum: float) -> None:
         if not 0 < initial <= maximum:
             raise ValueError(f"expected 0 < initial <= maximum, found {initial} and {maximum}")
         self._initial = initial
         self._maximum = maximum
-        self._uniform = uniform
         self._next = initial
 
     def reset(self) -> None:
@@ -30,4 +25,4 @@ class Backoff:
         """Return the seconds to wait before the next attempt: between half and all of the current step."""
         step = self._next
         self._next = min(step * 2, self._maximum)
-        return self._uniform(step / 2, step)
+        return random.uniform(step / 2, step)

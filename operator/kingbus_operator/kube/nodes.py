@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Protocol, Self
+from typing import Self
 
 import aiohttp
 
@@ -67,34 +67,9 @@ class NodeError(Exception):
         self.missing = missing
 
 
-class Nodes(Protocol):
-    """The operator's requests to nodes. Every method raises ``NodeError``."""
-
-    async def poll(self, target: Target) -> NodeView:
-        """Return the node's status."""
-
-    async def init(
-        self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
-    ) -> list[str]:
-        """Bootstrap the cluster and return warnings. The node refuses unless it is empty and has this `incarnation`."""
-
-    async def add_member(self, target: Target, name: str, address: str) -> None:
-        """Add a member, and wait until the change is in the log."""
-
-    async def remove_member(self, target: Target, address: str) -> None:
-        """Remove a member, and wait until the change is in the log."""
-
-    async def transfer(self, target: Target, address: str) -> None:
-        """Transfer leadership to the member at `address`, and wait until it leads."""
-
-    async def set_source(self, target: Target, changes: Json) -> None:
-        """Change source settings, and wait until they are in the log."""
-
-    async def switch_source(self, target: Target, endpoints: tuple[str, ...]) -> None:
-        """Switch the cluster to another source. Refused if that source lacks transactions that the cluster has."""
-
-
 class HttpNodes:
+    """The operator's requests to nodes, as an asynchronous context manager. Every method raises ``NodeError``."""
+
     def __init__(self) -> None:
         self._session: aiohttp.ClientSession | None = None
         self._contexts: dict[str, ssl.SSLContext] = {}
@@ -123,6 +98,7 @@ class HttpNodes:
     async def init(
         self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
+        """Bootstrap the cluster and return warnings. The node refuses unless it is empty and has this `incarnation`."""
         body: Json = {"cluster_id": cluster, "disk": incarnation, "voters": voters}
         if archive is not None:
             body |= {"from_archive": True, "archive": archive.name}
@@ -132,18 +108,23 @@ class HttpNodes:
         return [*filter(None, map(_text, dig_list(response, "warnings")[:_MAX_WARNINGS]))]
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
+        """Add a member, and wait until the change is in the log."""
         await self._call(target, "POST", "/v1/members", {"name": name, "address": address})
 
     async def remove_member(self, target: Target, address: str) -> None:
+        """Remove a member, and wait until the change is in the log."""
         await self._call(target, "DELETE", f"/v1/members/{address}")
 
     async def transfer(self, target: Target, address: str) -> None:
+        """Transfer leadership to the member at `address`, and wait until it leads."""
         await self._call(target, "POST", "/v1/leader/transfer", {"to": address})
 
     async def set_source(self, target: Target, changes: Json) -> None:
+        """Change source settings, and wait until they are in the log."""
         await self._call(target, "PUT", "/v1/source", changes)
 
     async def switch_source(self, target: Target, endpoints: tuple[str, ...]) -> None:
+        """Switch the cluster to another source. Refused if that source lacks transactions that the cluster has."""
         await self._call(target, "POST", "/v1/source/switch", {"endpoints": list(endpoints)})
 
     async def _get(self, target: Target, path: str) -> Mapping[str, object]:

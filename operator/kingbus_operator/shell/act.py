@@ -19,7 +19,7 @@ from kingbus_operator.build.common import (
     selector,
 )
 from kingbus_operator.kube.client import Api, ApiError
-from kingbus_operator.kube.nodes import NodeError, Nodes, Target
+from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 from kingbus_operator.planning.actions import (
     Action,
     AddMember,
@@ -56,7 +56,7 @@ class Actor:
     def __init__(
         self,
         api: Api,
-        nodes: Nodes,
+        nodes: HttpNodes,
         cluster: Cluster,
         targets: Mapping[str, Target],
         leader: str | None,

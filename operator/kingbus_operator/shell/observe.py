@@ -31,7 +31,7 @@ from kingbus_operator.build.common import (
 )
 from kingbus_operator.build.configmap import QUERY_AS_DIR, USERS
 from kingbus_operator.kube.client import Api, ApiError
-from kingbus_operator.kube.nodes import NodeError, Nodes, Target
+from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, filters_supported, lost_filters
@@ -77,7 +77,7 @@ class Observation:
 
 
 async def observe(
-    api: Api, nodes: Nodes, cluster: Cluster, kinds: frozenset[str], now: datetime, domain: str = "cluster.local"
+    api: Api, nodes: HttpNodes, cluster: Cluster, kinds: frozenset[str], now: datetime, domain: str = "cluster.local"
 ) -> Observation:
     """Read a cluster's objects and poll its nodes. Claims match by name, as for a StatefulSet. Raises ApiError."""
     names, labels = Names(cluster.name, cluster.namespace), selector(cluster.name)
@@ -188,7 +188,7 @@ def secret_values(secret: Json | None) -> dict[str, str]:
 
 
 async def _pod(
-    nodes: Nodes, cluster: Cluster, body: Json, targets: Mapping[str, Target], now: datetime
+    nodes: HttpNodes, cluster: Cluster, body: Json, targets: Mapping[str, Target], now: datetime
 ) -> PodView | None:
     name = str(dig(body, "metadata", "name"))
     ordinal = ordinal_in(name, f"{cluster.name}-")

@@ -20,7 +20,7 @@ from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.certificates import certificate_expiry, host_names, renew
 from kingbus_operator.build.common import ANY_ADDRESS, Names
 from kingbus_operator.kube.client import Api, ApiError
-from kingbus_operator.kube.nodes import NodeError, Nodes
+from kingbus_operator.kube.nodes import HttpNodes, NodeError
 from kingbus_operator.planning.actions import (
     INDEPENDENT,
     Action,
@@ -104,7 +104,7 @@ class Reconciler:
     def __init__(
         self,
         api: Api,
-        nodes: Nodes,
+        nodes: HttpNodes,
         settings: Settings,
         metrics: Metrics,
         may_act: Callable[[], bool],

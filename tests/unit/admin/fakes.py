@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from kingbus_node.admin.backend import Counters
 from kingbus_node.admin.bodies import BootstrapRequest
-from kingbus_node.admin.views import Counters
 from kingbus_node.api.binlogs import Binlog, BinlogPosition, RepairResult, Storage
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Gtid, Health, Member, Status
 from kingbus_node.api.failover import Candidate, DrainResult, Primary, PromotionResult, Protection, Step

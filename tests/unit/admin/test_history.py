@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from unit.admin.fakes import STATUS
 
+from kingbus_node.admin.backend import Counters
 from kingbus_node.admin.history import History, merge_samples
-from kingbus_node.admin.views import Counters
 
 
 def test_only_the_leader_records_throughput_samples() -> None:

@@ -7,8 +7,8 @@ from dataclasses import replace
 from prometheus_client.parser import text_string_to_metric_families
 from unit.admin.fakes import REPLICA, STATUS, FakeNode
 
+from kingbus_node.admin.backend import Counters
 from kingbus_node.admin.metrics import Metrics, snapshot
-from kingbus_node.admin.views import Counters
 from kingbus_node.api.cluster import CopyProgress
 from kingbus_node.api.source import Source
 from kingbus_node.serve.latency import LatencyHistogram

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.columns import ImageColumns
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events, read_changes
+from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events, read_run
 from kingbus_node.binlog.table_map import DEFINITION_AT, TableMap
 
 DEFINITION = b"\1d\0\1t\0" + b"\2\x03\x0f" + b"\2\x14\0" + b"\2"  # d.t (INT NOT NULL, VARCHAR(20))
@@ -37,7 +37,7 @@ def test_inverse_has_the_swapped_images_newest_first(flavor, pairs, size):
         table_map, rows = split(statement)
         assert table_map[DEFINITION_AT:-4] == DEFINITION
         assert has_valid_crc(rows)
-        inverses = list(read_changes(TABLE, rows[:-4], flavor))
+        inverses = list(read_run(TABLE, rows[:-4], flavor).changes())
         assert len(inverses) == 1 or sum(change.size for change in inverses) <= size
         found += [(change.before, change.after, change.hides_cascades) for change in inverses]
     assert found == [(after, before, False) for before, after in reversed(pairs)]
@@ -47,7 +47,7 @@ def test_inverse_lacks_the_columns_that_the_original_lacks():
     table = MappedTable(DEFINITION, TABLE.map, frozenset({1}))
     deleted = RowChange(table, table.image({0: b"\7\0\0\0"}), None)
     (statement,) = inverse_events([deleted], Flavor.MARIADB, checksum=False, size=100)
-    (inserted,) = read_changes(TABLE, split(statement)[1], Flavor.MARIADB)
+    (inserted,) = read_run(TABLE, split(statement)[1], Flavor.MARIADB).changes()
     assert inserted == RowChange(table, None, b"\0\7\0\0\0")
 
 
