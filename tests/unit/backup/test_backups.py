@@ -209,7 +209,7 @@ def test_serving_restore_prints_one_json_document(make, monkeypatch) -> None:
     def interrupt(*_: object) -> None:
         raise OperationError("interrupted", Reason.INTERRUPTED)
 
-    monkeypatch.setattr("kingbus_node.cli.job.Progress.check_interrupt", interrupt)
+    monkeypatch.setattr("kingbus_node.cli.progress.Progress.check_interrupt", interrupt)
     archive, port = make(), ReservedPort()
     result = archive.run("restore", "--listen", f"127.0.0.1:{port.number}", "-o", "json")
     assert result.exit_code == 0, result.output
