@@ -16,10 +16,10 @@ from kingbus_node.dbserver.client.requests import register_slave
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_engine, read_gtid_purged
+from kingbus_node.dbserver.facts.channels import read_running_sources
 from kingbus_node.dbserver.facts.group import Group, GroupKind, read_group
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, member_of
-from kingbus_node.dbserver.facts.own_sources import read_running_sources
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.galera import drift_warning, gtid_problem
 from kingbus_node.dbserver.negotiation import (

@@ -20,14 +20,12 @@ from kingbus_node.dbserver.facts.binlog_files import (
 )
 from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
 from kingbus_node.dbserver.facts.binlog_status import check_may_list_binlogs, read_binlog_status
-from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.channels import read_channels, read_running_sources
 from kingbus_node.dbserver.facts.ddl_counters import read_ddl_counters
 from kingbus_node.dbserver.facts.drain import mark_sql, read_drained
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import read_identity
-from kingbus_node.dbserver.facts.memory_tables import read_unopened_memory_tables
-from kingbus_node.dbserver.facts.own_sources import read_running_sources
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.facts.sessions import (
     read_application_users,
@@ -35,6 +33,7 @@ from kingbus_node.dbserver.facts.sessions import (
     read_registered_replicas,
     read_sessions,
 )
+from kingbus_node.dbserver.facts.table_lists import read_unopened_memory_tables
 from kingbus_node.dbserver.facts.variables import (
     read_persisted,
     read_set_since_start,

@@ -13,7 +13,7 @@ from kingbus_node.dbserver.create_table import CreateTable
 from kingbus_node.dbserver.dba.databases import read_non_transactional_tables
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dialect import quote_table
-from kingbus_node.dbserver.facts.binlog_heads import read_binlog_heads
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_heads
 from kingbus_node.dbserver.facts.foreign_keys import CascadingKey, read_cascading_keys
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.tables import UniqueIndex, has_triggers, read_table

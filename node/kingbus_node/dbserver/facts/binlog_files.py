@@ -6,8 +6,10 @@ SHOW MASTER STATUS, even past max_statement_time. A short dump still works then.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
@@ -64,3 +66,24 @@ def read_gtid_position(server: Queries, file: str, offset: int) -> MariadbState 
     """Return MariaDB's GTID position at a binlog position; None if the file or the event boundary does not exist."""
     answer = server.query(f"SELECT binlog_gtid_pos({quote(file)},{offset})")[0][0]
     return None if answer is None else MariadbState.parse(answer)
+
+
+@dataclass(frozen=True, slots=True)
+class BinlogHead:
+    """A binlog file, with the GTIDs that precede it."""
+
+    name: str
+    size: int
+    before: ExecutedSet
+
+
+def read_binlog_heads(server: Queries) -> Iterator[BinlogHead]:
+    """Yield the files, newest first, with a query for each. Raises BinlogError. On MariaDB this hangs while commits
+    wait for an acknowledgement.
+    """
+    dialect = server.dialect
+    count = 3 if dialect.is_mariadb else 2  # MariaDB may have START_ENCRYPTION before its GTID_LIST
+    for name, size in reversed(read_binlog_files(server)):
+        events = read_listed_events(server, name, count)
+        gtids = next((event.info for event in events if event.type in ("Previous_gtids", "Gtid_list")), "")
+        yield BinlogHead(name, size, executed_from_json(dialect.flavor, gtids.strip("[]")))

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dialect import Dialect, Options
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.provider_objects import provider_patterns
 from kingbus_node.dbserver.queries import Queries
@@ -165,3 +166,18 @@ def _parse(dialect: Dialect, shown: Mapping[str, str | None]) -> ChannelStatus:
         ignored_provider_tables=tuple(pattern for item in filters.items() for pattern in provider_patterns(*item)),
         options=channel_options(dialect, row),
     )
+
+
+def read_running_sources(server: Queries) -> list[str]:
+    """Return the server_uuid of each source that the server is replicating from.
+
+    MariaDB shows this account only whether there are any: they are given as one ''. MySQL shows none without
+    REPLICATION CLIENT.
+    """
+    try:
+        if server.dialect.is_mariadb:
+            # LIKE, because the server may be a Kingbus node of an earlier release.
+            return ["" for row in server.query("SHOW GLOBAL STATUS LIKE 'Slaves_running'") if row[1] != "0"]
+        return [channel.source.uuid for channel in read_channels(server) if channel.connected or channel.applying]
+    except (QueryError, Refused):
+        return []

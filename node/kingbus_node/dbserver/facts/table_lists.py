@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.dialect import quote, quote_table
+from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.queries import Queries
 
@@ -38,3 +38,14 @@ def read_function_names(server: Queries, database: str) -> list[TableName]:
     where = f"ROUTINE_SCHEMA = {quote(database)} AND ROUTINE_TYPE = 'FUNCTION'"
     rows = server.query(f"SELECT ROUTINE_NAME FROM information_schema.ROUTINES WHERE {where}")
     return [TableName(database, name) for (name,) in rows]
+
+
+def read_unopened_memory_tables(server: Queries, database: str) -> list[str]:
+    """Return the MEMORY tables that are not in the table cache. A server logs that such a table is empty when it first
+    opens it after a restart, which on a replica is an errant transaction.
+    """
+    # First: on MariaDB and MySQL 5.7, the next query puts the definitions into the cache, so the tables look open.
+    opened = {str(name) for _, name, *_ in server.query(f"SHOW OPEN TABLES FROM {quote_name(database)}")}
+    where = f"TABLE_SCHEMA = {quote(database)} AND ENGINE = 'MEMORY'"
+    names = {str(name) for (name,) in server.query(f"SELECT TABLE_NAME FROM information_schema.TABLES WHERE {where}")}
+    return sorted(names - opened)

@@ -23,7 +23,7 @@ from kingbus_node.binlog.stream import EventBlock
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.facts.binlog_heads import read_binlog_heads
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_heads
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.outlines import dump_outlines, list_binlog_outlines, list_relay_log_outlines
 from kingbus_node.dbserver.facts.variables import read_variable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
@@ -94,20 +94,20 @@ class DumpScript:
 
     def pieces(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[bytes]:
         """Yield the dump of a snapshot with these `gtids`. With a `position`, it names that and sets no GTIDs."""
-        yield from _encoded(self._head(gtids, position))
-        yield from _encoded(self._missing_system_tables())
+        yield from map(to_bytes, self._head(gtids, position))
+        yield from map(to_bytes, self._missing_system_tables())
         for database, name in self._sequences:  # first, because a table's default may use any of them
             yield to_bytes(f"USE {quote_name(database)};\n")
             yield from self._table(database, name)
         for database in self._databases[:-1]:
             yield from self._tables_of(database)
-        yield from _encoded(self._programs())  # after the rows, which must not fire the triggers
+        yield from map(to_bytes, self._programs())  # after the rows, which must not fire the triggers
         # Creating a routine can change the grant tables, and may not work with those of another version.
         yield from self._tables_of(_SYSTEM)
-        yield from _encoded(write_views(self._session, self._views, self._databases))
+        yield from map(to_bytes, write_views(self._session, self._views, self._databases))
         if self._managed is not None:
             self.omissions += self._managed.notes()
-            yield from _encoded(f"{statement};\n" for statement in self._managed.statements())
+            yield from (to_bytes(f"{statement};\n") for statement in self._managed.statements())
         yield f"\n-- Dump completed on {time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime())}\n".encode()
 
     def _record(self) -> ManagedCopy:
@@ -236,7 +236,3 @@ def _read_histograms(session: DumpSession) -> dict[tuple[str, str], str]:
                 f"WITH {buckets} BUCKETS{' AUTO UPDATE' if is_automatic == 'true' else ''} */;\n"
             )
     return statements
-
-
-def _encoded(texts: Iterable[str]) -> Iterator[bytes]:
-    return map(to_bytes, texts)

@@ -13,8 +13,9 @@ from typing import Final
 
 from kingbus_node.dbserver.dba.sql_dump.programs import as_created
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
-from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError
+from kingbus_node.dbserver.facts.table_lists import read_view_texts
 from kingbus_node.util.sql_syntax import NAME, STRING
 
 _REFERENCE: Final = re.compile(rf"{STRING}|({NAME})(?:\.({NAME}))?(\(?)", re.DOTALL)
@@ -55,11 +56,7 @@ def read_views(session: DumpSession, database: str, names: Sequence[str]) -> lis
     """Read views of one database. Raises ServerError."""
     if not names:
         return []
-    where = f"TABLE_SCHEMA = {quote(database)}"
-    rows = session.texts(
-        f"SELECT TABLE_SCHEMA, TABLE_NAME, VIEW_DEFINITION FROM information_schema.VIEWS WHERE {where}"
-    )
-    queries = {name: query for schema, name, query in rows if schema == database}
+    queries = {view.table: query for view, query in read_view_texts(session, database).items()}
     session.query(f"USE {quote_name(database)}")  # a server fails to show some views without it
     views = [_read_view(session, database, name, queries.get(name, "")) for name in names]
     session.query("USE information_schema")  # SHOW CREATE leaves out the current database's name

@@ -9,7 +9,7 @@ from typing import Final
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
-from kingbus_node.dbserver.facts.memory_tables import read_unopened_memory_tables
+from kingbus_node.dbserver.facts.table_lists import read_unopened_memory_tables
 from kingbus_node.dbserver.fingerprints.model import (
     Difference,
     DifferenceKind,

@@ -280,7 +280,7 @@ def _next_journal(plan: RestorePlan) -> RestoreJournal:
         record,
         skipped=plan.skipped,
         spare=plan.request.spare,
-        tables=plan.tables_key,
+        tables="" if plan.tables is None else plan.tables.key,
         # A server ignores events with its own server_id, which a source or this command may have too.
         server_id=record.server_id or str(2**31 + secrets.randbelow(2**31 - 1)),
         settings={"server_id": variables["server_id"]} | record.settings,

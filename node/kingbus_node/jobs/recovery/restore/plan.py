@@ -88,11 +88,6 @@ class RestorePlan:
     request: RestoreRequest
 
     @property
-    def tables_key(self) -> str:
-        """The value of `RestoreJournal.tables`."""
-        return "" if self.tables is None else self.tables.key
-
-    @property
     def lacks_data(self) -> bool:
         """Whether the server gets the source's GTIDs without all of its data."""
         return self.tables is not None or isinstance(self.dump, PartialDump)

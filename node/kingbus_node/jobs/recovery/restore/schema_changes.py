@@ -11,12 +11,13 @@ import numpy as np
 
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventType
-from kingbus_node.binlog.event import Query, gtid_text
+from kingbus_node.binlog.event import Query
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import EVENT_AT, gather
 from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
 from kingbus_node.binlog.tokens import Tokens
+from kingbus_node.binlog.walk import Transaction
 from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.reader import LogReader
 
@@ -63,14 +64,9 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
                     earlier = int(np.searchsorted(gtids, row))
                     event = view.event(int(gtids[earlier - 1])) if earlier else last_gtid
                     end = FilePosition(reader.file(block.file_id).name, view.end_position(row))
-                    yield change._replace(gtid=_event_gtid(event), end=end)
+                    yield change._replace(gtid=Transaction(event).gtid if event else "", end=end)
             if len(gtids):
                 last_gtid = view.event(int(gtids[-1]))
-
-
-def _event_gtid(event: bytes) -> str:
-    """Return the GTID of a GTID event, whose file's header need not be known."""
-    return (event and gtid_text(event, has_valid_crc(event))) or ""
 
 
 def _statements(view: BlockView) -> Iterator[tuple[int, SchemaChange]]:

@@ -40,7 +40,7 @@ from kingbus_node.dbserver.client.short_dump import short_dump
 from kingbus_node.dbserver.comparison.rewinding import Locate, LogHistory, is_same
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import DumpError, QueryError
-from kingbus_node.dbserver.facts.binlog_heads import read_binlog_heads
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_heads
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction

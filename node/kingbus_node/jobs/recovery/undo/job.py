@@ -18,7 +18,6 @@ from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
-from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest, UndoResult, UndoRun
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.gtid_text import normalize_gtids
@@ -35,7 +34,7 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
     login, cluster = context.login, read_cluster(context.client)
     gtids, places = _parse(request.transactions, cluster.flavor)
     with closing(_log_in(login, request.source or cluster.source, context.observer)) as session:
-        undo = UndoRun(session, cluster, ServedBinlogs(context.client).read_from, request, context.confirm)
+        undo = UndoRun(context, request, session, cluster)
         try:
             undo.run(gtids, places)
         except (CannotUndoError, ConflictsError) as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sqlite3
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import islice
@@ -21,16 +21,18 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.recovery.inversion.cascades import cascades_of
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.tables import MatchedTable
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, describe_counts
+from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.undo.conflicts import ConflictFile, SkippedChange, skipped_changes
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, PurgedTransactionError
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
-from kingbus_node.jobs.recovery.undo.since import LogSince, ReadBinlogs
+from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.jobs.recovery.undo.writer import Writer, prepare_session
@@ -77,19 +79,11 @@ class ConflictsError(OperationError):
 
 
 class UndoRun:
-    """One run of the command. `confirm` is `JobContext.confirm`."""
+    """One run of the command."""
 
-    def __init__(
-        self,
-        session: DbaSession,
-        cluster: ClusterView,
-        read_binlogs: ReadBinlogs,
-        request: UndoRequest,
-        confirm: Callable[[str], bool],
-    ) -> None:
+    def __init__(self, context: JobContext, request: UndoRequest, session: DbaSession, cluster: ClusterView) -> None:
         self.result = UndoResult(session.address)
-        self._session, self._cluster, self._read_binlogs = session, cluster, read_binlogs
-        self._request, self._confirm = request, confirm
+        self._context, self._request, self._session, self._cluster = context, request, session, cluster
         self._ignores_case = read_variable(session, "lower_case_table_names") != "0"
 
     def run(self, gtids: WantedGtids, places: Sequence[FilePosition]) -> None:
@@ -120,7 +114,7 @@ class UndoRun:
                 raise OperationError(f"the transactions changed no table that --table names{only}. Check the pattern")
             return
         check_own_writes(session, mistake.origins)
-        since = LogSince(mistake, self._read_binlogs, self._fold)
+        since = LogSince(mistake, ServedBinlogs(self._context.client), self._fold)
         since.catch_up(session)
         result.rows_undone_before = sum(part.rows - part.left for part in mistake.parts)
         result.undone_by, result.taken_back_by = since.undone_by, since.taken_back_by
@@ -221,7 +215,8 @@ class UndoRun:
             file.save(changes())
             result.saved_to = file.path
 
-        shown, result.conflict_rows = result.conflict_rows, list(islice(filter(_is_cause, changes()), _LISTED))
+        causes = (change for change in changes() if change.is_cause)
+        shown, result.conflict_rows = result.conflict_rows, list(islice(causes, _LISTED))
         rows = "1 row conflicts" if result.conflicts == 1 else f"{result.conflicts:,} rows conflict"
         session.observer.note(f"{rows} with later work{', and will be skipped' if skips else ''}:")
         for change in result.conflict_rows:
@@ -239,7 +234,7 @@ class UndoRun:
     def _carry_out(self, plan: UndoPlan, since: LogSince, file: ConflictFile) -> None:
         if plan.ledger.count_skipped(range(plan.steps)) == plan.steps:
             return
-        if not self._confirm("Undo these changes?"):
+        if not self._context.confirm("Undo these changes?"):
             raise OperationError("nothing was changed. To undo without a question, add --yes")
         wait_for_log(self._session, self._cluster)  # the check and the question may have taken long
         since.catch_up(self._session)
@@ -257,10 +252,6 @@ class UndoRun:
 
     def _is_same(self, one: TableName, other: TableName) -> bool:
         return all(self._fold(a or "") == self._fold(b or "") for a, b in zip(one, other, strict=True))
-
-
-def _is_cause(change: SkippedChange) -> bool:
-    return change.is_cause
 
 
 def _check_events(origins: Sequence[Origin]) -> None:

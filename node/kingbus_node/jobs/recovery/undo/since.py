@@ -8,8 +8,8 @@ the rows, outlasts a failover, needs no privilege, and leaves nothing on the ser
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.position import FilePosition
@@ -17,13 +17,11 @@ from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Run
 from kingbus_node.jobs.recovery.search.scanner import Scanner
 from kingbus_node.jobs.recovery.undo.alterations import altered_tables
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, part_digest
-
-ReadBinlogs: TypeAlias = Callable[[FilePosition, int], Iterator[Run | Gap]]
-"""Yields the cluster's binlogs from a transaction on, given its start and its commit time."""
 
 _SAVEPOINT: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(\d{1,19})[`\"]?")
 _XA_OUTCOME: Final = re.compile(rb"XA (COMMIT|ROLLBACK) (.*)", re.DOTALL)
@@ -46,9 +44,9 @@ class _Link(NamedTuple):
 class LogSince:
     """The log after the start of a mistake. Reading it lowers `Part.left`."""
 
-    def __init__(self, mistake: Mistake, read: ReadBinlogs, fold: Callable[[str], str]) -> None:
+    def __init__(self, mistake: Mistake, binlogs: ServedBinlogs, fold: Callable[[str], str]) -> None:
         self.undone_by = ""  # the last transaction that has undone some of it
-        self._origins, self._read, self._fold = mistake.origins, read, fold
+        self._origins, self._binlogs, self._fold = mistake.origins, binlogs, fold
         self._parts = {part.digest.encode(): part for part in mistake.parts}
         self._links: dict[bytes, _Link] = {}  # by digest
         self._taken_back: dict[bytes, str] = {}  # the transaction that has undone an undo, by the undo's digest
@@ -67,7 +65,7 @@ class LogSince:
     def catch_up(self, session: DbaSession) -> None:
         """Read what has not been read yet. Raises OperationError."""
         first = self._origins[0]
-        for run in self._read(self._scanner.last or first.start, first.committed):
+        for run in self._binlogs.read_from(self._scanner.last or first.start, first.committed):
             for found in self._scanner.scan(run) if isinstance(run, Run) else [run]:
                 if isinstance(found, Gap) and found.is_temporary:
                     raise OperationError(f"{found.reason}. Nothing was changed. Run the command again")
