@@ -19,10 +19,10 @@ from kingbus_node.cli.output import printable
 from kingbus_node.util.signals import catch_shutdown_signals, interruptible
 
 if TYPE_CHECKING:
-    from kingbus_node.jobs.cluster_files.location import ClusterLocation
+    from kingbus_node.jobs.cluster_files.location import ClusterDirectory
     from kingbus_node.jobs.context import JobContext
 
-LOCATION: Final[ContextVar[Callable[[Path, Path | None], ClusterLocation]]] = ContextVar("location")
+LOCATION: Final[ContextVar[Callable[[Path, Path | None], ClusterDirectory]]] = ContextVar("location")
 """Returns the cluster that --to and --config name, if that is no directory. ``kubectl kingbus`` sets it."""
 
 

@@ -14,14 +14,14 @@ from kingbus_node.config.schema import ArchiveReaderConfig
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
-from kingbus_node.jobs.cluster_files.location import ClusterLocation
+from kingbus_node.jobs.cluster_files.location import ClusterDirectory
 
 
 @dataclass(frozen=True)
 class JobContext:
     """The cluster, the DBA and the terminal. Nothing is read or contacted until a job asks for it."""
 
-    cluster: ClusterLocation
+    cluster: ClusterDirectory
     client: AdminClient
     observer: Observer  # shows steps and progress, and in a dry run the SQL
     archive_name: str | None = None  # if ``archive.url`` holds several

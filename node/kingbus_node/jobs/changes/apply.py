@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kingbus_node.jobs.cluster_files.apply.rollout import Rollout, RolloutOptions
-from kingbus_node.jobs.cluster_files.location import ClusterDirectory
 from kingbus_node.jobs.context import JobContext
 
 
@@ -28,7 +27,6 @@ class ApplyResult:
 
 def apply_files(context: JobContext, request: RolloutOptions) -> ApplyResult:
     """Bring the files to every node that can be reached. Raises what `Rollout` does."""
-    assert isinstance(context.cluster, ClusterDirectory)  # on Kubernetes, the operator does this
     with Rollout.open(
         context.cluster.path, context.client, context.observer, require_all=False, options=request
     ) as rollout:

@@ -1,4 +1,4 @@
-"""Where a cluster's settings are kept. Jobs use `ClusterLocation`, and so work on hosts and on Kubernetes alike."""
+"""Where a cluster's settings are kept. Jobs use only these methods, and so work on hosts and on Kubernetes alike."""
 
 from __future__ import annotations
 
@@ -37,40 +37,25 @@ class Deployment(Protocol):
         """Put the changes in `files` into effect. Return a true value if that waits for the user."""
 
 
-class ClusterLocation(Protocol):
-    """A cluster's directory, a node's file or a BinlogCluster. Methods raise OperationError, ConfigError or OSError."""
-
-    def files(self) -> ClusterFiles:
-        """Read the cluster's files, which need not exist, without locking them."""
-
-    def archive_config(self) -> ArchiveReaderConfig | None:
-        """Return the settings with which the archive is read, or None if this location has no configuration."""
-
-    def change(
-        self, client: AdminClient, observer: Observer, *, require_all: bool = True
-    ) -> AbstractContextManager[Deployment]:
-        """Lock the settings, and check that a change could reach the nodes: all, with `require_all`. That changes
-        nothing. Also raises AdminError.
-        """
-
-    def managed_servers(self) -> tuple[Address, ...]:
-        """Return the sources and candidates that the configuration names."""
-
-
 @dataclass(frozen=True, slots=True)
 class ClusterDirectory:
-    """A cluster on hosts. A `node_file` replaces the directory's archive settings."""
+    """A cluster on hosts; `spec_rollout.BinlogCluster` is one on Kubernetes. A `node_file` replaces the directory's
+    archive settings. Methods raise OperationError, ConfigError or OSError.
+    """
 
     path: Path
     node_file: Path | None = None
 
     def files(self) -> ClusterFiles:
+        """Read the cluster's files, which need not exist, without locking them."""
         return ClusterFiles(self.path)
 
     def archive_config(self) -> ArchiveReaderConfig | None:
+        """Return the settings with which the archive is read, or None if there is no configuration."""
         return None if (file := self._configuration()) is None else load_archive_config(file)
 
     def managed_servers(self) -> tuple[Address, ...]:
+        """Return the sources and candidates that the configuration names."""
         return () if (file := self._configuration()) is None else configured_servers(file)
 
     def _configuration(self) -> Path | None:
@@ -82,6 +67,9 @@ class ClusterDirectory:
     def change(
         self, client: AdminClient, observer: Observer, *, require_all: bool = True
     ) -> AbstractContextManager[Deployment]:
+        """Lock the settings, and check that a change could reach the nodes: all, with `require_all`. That changes
+        nothing. Also raises AdminError.
+        """
         from kingbus_node.jobs.cluster_files.apply.rollout import Rollout  # slow to import, and few jobs need it
 
         return Rollout.open(self.path, client, observer, require_all=require_all)
