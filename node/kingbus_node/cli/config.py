@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from kingbus_node.cli.config_apply import apply_config
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import FILE, default_directory
-from kingbus_node.cli.output import Format, Report, output_option, printable, show, text
+from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.options import FILE, default_directory, directory_option
+from kingbus_node.cli.output import Format, Report, output_option, print_data, printable, show, text
+from kingbus_node.cli.prepare import WORK_LEFT
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.cluster_files.check import Findings
@@ -23,7 +27,35 @@ def config() -> None:
     """Check a node's configuration, or apply a cluster's."""
 
 
-config.add_command(apply_config)
+@config.command("apply")
+@click.argument("hosts", metavar="[HOST]...", nargs=-1)
+@directory_option
+@click.option("--start", is_flag=True, help="Also install and start nodes that are not running, as on a new machine.")
+@click.option("--overwrite", is_flag=True, help="Also replace files that were changed on a host. It keeps a copy.")
+@click.option("--keep-layout", is_flag=True, hidden=True)  # marks a call from a script of `kingbus setup`
+@click.option("--dry-run", is_flag=True, help="Check the files, print what would change, and change nothing.")
+@output_option
+@with_client
+@with_job
+def apply_config(
+    job: JobOptions, hosts: tuple[str, ...], form: Format, *, start: bool, overwrite: bool, keep_layout: bool
+) -> None:
+    """Bring the cluster's files to its nodes, or only to the HOSTs, and make them take effect.
+
+    Each host's own Kingbus checks the new files before any is replaced. Nodes reload what they can. The others restart
+    one at a time, the leader last, and only while the rest keep the quorum. The command uses SSH as root, or sudo for
+    a single node on this machine, and can be repeated. Nodes that read the directory itself need neither; if one of
+    them must restart, it says so and exits with 3.
+    """
+    with needs_node_extra():
+        from kingbus_node.jobs.changes.apply import apply_files
+        from kingbus_node.jobs.cluster_files.apply.rollout import RolloutOptions
+    request = RolloutOptions(hosts, start=start, overwrite=overwrite, from_script=keep_layout, edited=True)
+    with job.running(job.directory, script=form == "table") as context:
+        result = apply_files(context, request)
+    print_data(asdict(result), form)
+    if result.work_left:
+        sys.exit(WORK_LEFT)
 
 
 @config.command()
@@ -79,8 +111,10 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
 
 
 def _report(found: Findings) -> Report:
+    from kingbus_node.jobs.cluster_files.layout import flatten
+
     report, keys = Report(), ["user", "has_password", "require_tls", "privileges", "query_as"]
-    report.pairs(dict(_flatten(found.settings)))
+    report.pairs({key: _format_value(value) for key, value in flatten(found.settings).items()})
     _add_table(report, keys, found.users)
     if changed := [
         user | (user["tables"] or {}) for user in found.users if user["tables"] or user["uncompress_events"]
@@ -121,14 +155,6 @@ def _add_query_note(report: Report, users: Sequence[Document]) -> Report:
     if names := [text(user["user"]) for user in users if user["tables"] and user["query_as"]]:
         report.pairs({"Note:": f"queries of {', '.join(names)} are not filtered: only the source's grants limit them"})
     return report
-
-
-def _flatten(value: object, name: str = "") -> Iterator[tuple[str, str]]:
-    if isinstance(value, dict):
-        for key, inner in value.items():
-            yield from _flatten(inner, f"{name}.{key}" if name else key)
-    else:
-        yield name, _format_value(value)
 
 
 def _format_value(value: object) -> str:
