@@ -41,9 +41,9 @@ from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
-from kingbus_node.failover.other_address import is_same_server
 from kingbus_node.failover.release import release_source
 from kingbus_node.failover.state import routed_server
+from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.healing.healer import Healer
 from kingbus_node.healing.rewind_process import NodeServices
@@ -281,7 +281,7 @@ class Node:
         self._cleanup.callback(self._watcher.stop)
         live.subscribe(partial(self._on_reload, retention))
         cluster.add_commit_listener(self._on_commit)
-        self._start_kube_services(failover)
+        self._start_kube_services(failover.topology)
         known.file.start()
         self._start_serving(serve_backend)
         self._users_file.problem()  # read it while it is valid, in case it is broken later
@@ -356,9 +356,9 @@ class Node:
                 logger.warning("cannot transfer leadership: %s", error)
         cluster.suspend("the node is being stopped")
 
-    def _start_kube_services(self, failover: FailoverController) -> None:
+    def _start_kube_services(self, topology: Topology) -> None:
         """In Kubernetes, start the threads that update the leader and source Services while this node leads."""
-        routing = Routing(self._routed_server, failover.identified_ip, partial(is_same_server, failover.topology))
+        routing = Routing(self._routed_server, topology.identified_ip, topology.is_same_server)
         for service in (LeaderService.in_pod(), SourceService.in_pod(routing)):
             if service is not None:
                 self._cleanup.callback(service.thread.stop)

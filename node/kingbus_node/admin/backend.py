@@ -115,7 +115,7 @@ class NodeBackend:
         status = self.watcher.reload()
         if status.error:
             raise CommandRejected(f"{self.config.node.name} keeps its previous configuration: {status.error}")
-        self.failover.await_reload()
+        self.failover.topology.await_round()
         if problem := self.users_file.await_current():
             raise CommandRejected(f"{self.config.node.name} keeps its previous users: {problem}")
         return status

@@ -28,7 +28,7 @@ from kingbus_node.cluster.options import REJOIN_KEY
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
-from kingbus_node.failover.nodes import replica_address, serving_nodes
+from kingbus_node.failover.nodes import node_addresses, replica_address
 from kingbus_node.healing.errant_files import with_dismissed
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.status import settings_view, source_view
@@ -297,7 +297,7 @@ class AdminCommands:
 
     def serving(self) -> Serving:
         config, state = self._config, self._log.state
-        nodes = serving_nodes(self._cluster, config.raft.isolation)
+        nodes = node_addresses(self._cluster.members(), self._cluster.info_of, config.raft.isolation)
         if (own := replica_address(config)) is not None:
             nodes[own] = True
         filters = self._table_filters()

@@ -88,26 +88,23 @@ class FailoverController:
         self._cluster = cluster
         self._ingest = ingest
         self._switcher = switcher
-        self._topology = Topology(live, log, cluster, ingest, filtered_users)
-        self.topology = self._topology
-        self._runner = PromotionRunner(self._topology, ingest, switcher)
-        self._reconciler = TopologyReconciler(self._topology, ingest, self._runner)
-        self._automatic = AutomaticFailover(self._topology, self._request_promotion)
-        self._watch = OutageWatch(self._topology, cluster, ingest)
-        self._drainer = Drainer(self._topology, switcher, self._request_promotion)
+        self.topology = Topology(live, log, cluster, ingest, filtered_users)
+        self._runner = PromotionRunner(self.topology, ingest, switcher)
+        self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
+        self._automatic = AutomaticFailover(self.topology, self._request_promotion)
+        self._watch = OutageWatch(self.topology, cluster, ingest)
+        self._drainer = Drainer(self.topology, switcher, self._request_promotion)
         self.thread = LeaderThread("failover", self._lead)
         self._changed = self.thread.changed
         self._woken = False
         self._progress_by_id: dict[int, Progress] = {}
         self._errors: list[str] = []  # of the last round
         live.subscribe(lambda _config: self._wake())
-        self.identified_ip = self._topology.identified_ip
-        self.await_reload = self._topology.await_round
 
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
 
     def view(self) -> Primary:
-        seen = self._topology.observe().for_status()
+        seen = self.topology.observe().for_status()
         source, promotion = seen.source, seen.metadata.promotion
         step = None if promotion is None else self._progress(promotion.number).activity or "starting"
         status = seen.status(source)
@@ -124,16 +121,16 @@ class FailoverController:
         )
 
     def outlook(self) -> Outlook:
-        seen = self._topology.observe().for_status()
+        seen = self.topology.observe().for_status()
         return Outlook(self._protection(seen), server_health(seen), next_failover(seen, self._automatic.refusal))
 
     def _protection(self, seen: Observation) -> Protection:
-        return protection(seen, self._errors) if self._topology.is_polled else Protection("off")
+        return protection(seen, self._errors) if self.topology.is_polled else Protection("off")
 
     def promote(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
-        seen = self._topology.observe_for_promotion()
+        seen = self.topology.observe_for_promotion()
         promotion = self._find_running(seen, to, accept_loss=accept_loss)
         if promotion is None:
             if (finished := self._find_finished(seen, to)) is not None:
@@ -167,7 +164,7 @@ class FailoverController:
         if promotion is None or not seen.is_managed or (accept_loss and not promotion.accept_loss):
             return None
         target = Address.parse(promotion.to)
-        if to is not None and self._topology.resolve(to) != target:
+        if to is not None and self.topology.resolve(to) != target:
             return None
         return None if seen.poll(target).failed else promotion
 
@@ -176,7 +173,7 @@ class FailoverController:
         source, last = seen.source, seen.metadata.last_promotion
         if last is None or last.to != str(source) or not seen.is_managed:
             return None
-        is_retry = abs(time.time() - last.time) < _RETRY_WINDOW if to is None else self._topology.resolve(to) == source
+        is_retry = abs(time.time() - last.time) < _RETRY_WINDOW if to is None else self.topology.resolve(to) == source
         if not is_retry or seen.metadata.promotion is not None or seen.poll(source).failed:
             return None
         if source_fault(seen) is not None or not self._is_writable(source):
@@ -188,35 +185,35 @@ class FailoverController:
     def _is_writable(self, source: Address) -> bool:
         """Return whether the source is writable and being read. Polls again: it may have failed since the last poll."""
         try:
-            with self._topology.connect(source) as server:
+            with self.topology.connect(source) as server:
                 return server.poll().access.mode is AccessMode.READ_WRITE and self._ingest.status().error is None
         except ServerError:
             return False
 
     def dry_run(self, to: str | None) -> PromotionResult:
-        seen = self._topology.observe_for_promotion()
+        seen = self.topology.observe_for_promotion()
         if (finished := self._find_finished(seen, to)) is not None:
             return finished
         target, former = self._choose_candidate(seen, to, dry_run=True), seen.source
-        steps = planned_steps(self._topology, target, former, seen.reader.lag_seconds)
+        steps = planned_steps(self.topology, target, former, seen.reader.lag_seconds)
         notes = [seen.possible_loss()]
         if seen.status(former) is not None:
-            with contextlib.suppress(ServerError), self._topology.connect(former) as server:
+            with contextlib.suppress(ServerError), self.topology.connect(former) as server:
                 notes.append((sessions := server.long_writes()) and blocked_message(former, sessions))
         return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, notes)))
 
     def drain(self, name: str, *, undo: bool) -> DrainResult:
         """Drain a server and wait until it can be stopped, or `undo` that. Raises CommandRejected."""
         leader_term = self._cluster.leader_term()
-        if not self._topology.is_managed:
+        if not self.topology.is_managed:
             raise CommandRejected("the cluster cannot drain a server: source.failover.mode is off")
-        endpoint, promotions = self._topology.resolve(name), self._topology.metadata.promotion_count
+        endpoint, promotions = self.topology.resolve(name), self.topology.metadata.promotion_count
         if undo:
             is_open = self._drainer.undo(leader_term, endpoint)
             notes = [] if is_open else [f"{endpoint} is still fenced: `kingbus status` says why"]
-            return DrainResult(str(endpoint), "undone", str(self._topology.source()), warnings=notes)
+            return DrainResult(str(endpoint), "undone", str(self.topology.source()), warnings=notes)
         self._drainer.drain(leader_term, endpoint)
-        seen = self._topology.observe()
+        seen = self.topology.observe()
         with self._changed:
             last = self._progress_by_id.get(seen.metadata.promotion_count, Progress())
         progress = last if seen.metadata.promotion_count > promotions and last.old_source == endpoint else Progress()
@@ -229,43 +226,43 @@ class FailoverController:
     def check_rejoin(self, name: str, identity: str, server_id: str) -> RejoinCheck:
         """Return what a rewind or rebuild of a server needs. Raises CommandRejected if there must be none."""
         self._cluster.leader_term()
-        self._topology.observe().require_gtids()
-        refuse_source(self._topology, name, identity)
-        endpoint = self._topology.resolve(name)
+        self.topology.observe().require_gtids()
+        refuse_source(self.topology, name, identity)
+        endpoint = self.topology.resolve(name)
         self._refuse_rejoin(endpoint)
-        return check_rejoin(self._topology, endpoint, identity, server_id)
+        return check_rejoin(self.topology, endpoint, identity, server_id)
 
     def _refuse_rejoin(self, endpoint: Address) -> None:
-        if self._topology.metadata.promotion is not None:  # first: it may be changing the source
+        if self.topology.metadata.promotion is not None:  # first: it may be changing the source
             raise CommandRejected("a promotion is in progress: try again when it has finished")
-        if endpoint == self._topology.source():
+        if endpoint == self.topology.source():
             raise CommandRejected(f"{endpoint} is the source, so it cannot become a replica")
-        if (status := self._topology.observe().status(endpoint)) is not None and status.is_drained:
+        if (status := self.topology.observe().status(endpoint)) is not None and status.is_drained:
             raise CommandRejected(f"{endpoint} {describe_drained(endpoint)}")
 
     def rejoin(self, name: str, *, provisioning: bool = False) -> None:
         """Make a former source a replica of this cluster: see `rejoin_server`. Raises CommandRejected."""
         leader_term = self._cluster.leader_term()
-        self._topology.observe().require_gtids()
-        endpoint = self._topology.resolve(name)
+        self.topology.observe().require_gtids()
+        endpoint = self.topology.resolve(name)
         with as_rejection(), self._switcher.lock.hold(f"{endpoint} is being made a replica"):
             self._refuse_rejoin(endpoint)
             try:
-                with self._topology.connect_for_changes(endpoint) as server:
-                    rejoin_server(self._topology, leader_term, endpoint, server, provisioning=provisioning)
+                with self.topology.connect_for_changes(endpoint) as server:
+                    rejoin_server(self.topology, leader_term, endpoint, server, provisioning=provisioning)
             except DeadlineMissedError as error:
                 raise CommandRejected(f"{error}: try again", Rejection.UNAVAILABLE) from error
-            self._topology.record(
+            self.topology.record(
                 leader_term, lambda old: Metadata.skipped.to([at for at in old.skipped if at != str(endpoint)])
             )
 
     def _choose_candidate(self, seen: Observation, to: str | None, *, dry_run: bool = False) -> Address:
         seen.require_gtids()
-        if not (seen.is_managed or (dry_run and self._topology.is_polled)):
+        if not (seen.is_managed or (dry_run and self.topology.is_polled)):
             raise CommandRejected(
                 "cannot promote a server: source.failover.mode is off (docs/tasks/set-up-failover.md)"
             )
-        return requested_target(seen, None if to is None else self._topology.resolve(to))
+        return requested_target(seen, None if to is None else self.topology.resolve(to))
 
     def _progress(self, number: int) -> Progress:
         with self._changed:
@@ -299,19 +296,19 @@ class FailoverController:
                 self._manage(leader_term)
 
     def _manage(self, leader_term: LeaderTerm) -> None:
-        if not self._topology.is_polled:  # without polling, the stored state of the servers would go stale
+        if not self.topology.is_polled:  # without polling, the stored state of the servers would go stale
             while not self.thread.is_over(leader_term) and self._has_stale_metadata():
                 self._run_task(self._clear_metadata, leader_term)
                 self._sleep(leader_term, _ROUND_INTERVAL)
-            self.thread.wait(leader_term, until=lambda: self._topology.is_polled)
+            self.thread.wait(leader_term, until=lambda: self.topology.is_polled)
             return
-        if self._topology.metadata.cluster_uuid:
-            with contextlib.suppress(ConfigError), self._topology.polling(leader_term):
+        if self.topology.metadata.cluster_uuid:
+            with contextlib.suppress(ConfigError), self.topology.polling(leader_term):
                 self._reconcile(leader_term)
         self._sleep(leader_term, _ROUND_INTERVAL)
 
     def _has_stale_metadata(self) -> bool:
-        return not self._topology.is_polled and bool(self._topology.metadata.difference(self._unmanaged()))
+        return not self.topology.is_polled and bool(self.topology.metadata.difference(self._unmanaged()))
 
     def _sleep(self, leader_term: LeaderTerm, seconds: float) -> None:
         with self._changed:
@@ -321,10 +318,10 @@ class FailoverController:
     def _reconcile(self, leader_term: LeaderTerm) -> None:
         """Keep the managed servers in their intended state until the term ends or polling is turned off."""
         self._drainer.reset()
-        start_at = time.monotonic() + self._topology.config.raft.election_timeout  # see rule 2
+        start_at = time.monotonic() + self.topology.config.raft.election_timeout  # see rule 2
         while not self.thread.is_over(leader_term) and (left := start_at - time.monotonic()) > 0:
             self._sleep(leader_term, left)
-        while not self.thread.is_over(leader_term) and self._topology.begin_round():
+        while not self.thread.is_over(leader_term) and self.topology.begin_round():
             problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
             if problems and problems != self._errors:
                 logger.warning("managed servers: %s", "; ".join(problems))
@@ -334,14 +331,14 @@ class FailoverController:
         self._automatic.reset()
 
     def _tasks(self) -> Iterator[Callable[[LeaderTerm], None]]:
-        yield from (self._settle_failover, self._topology.forget_retired)
-        if not self._topology.is_managed:
+        yield from (self._settle_failover, self.topology.forget_retired)
+        if not self.topology.is_managed:
             yield from (self._clear_metadata, self._reconciler.record_polls, self._reconciler.record_protection)
             return
         yield self._reconciler.record_polls
-        if self._topology.metadata.promotion is None:
+        if self.topology.metadata.promotion is None:
             yield from (self._drainer.rejoin_returned, self._drainer.reconcile)
-        if self._topology.metadata.promotion is not None:
+        if self.topology.metadata.promotion is not None:
             yield self._run_promotion
         else:
             yield from (
@@ -349,26 +346,26 @@ class FailoverController:
                 self._reconciler.reconcile_replicas,
                 self._reconciler.record_protection,
             )
-        promotion = self._topology.metadata.promotion
+        promotion = self.topology.metadata.promotion
         # the new source may fail before it is writable
-        is_named = promotion is None or promotion.to == str(self._topology.source())
-        if is_named and self._topology.config.source.failover.mode == "automatic":
+        is_named = promotion is None or promotion.to == str(self.topology.source())
+        if is_named and self.topology.config.source.failover.mode == "automatic":
             yield self._automatic.check
 
     def _settle_failover(self, leader_term: LeaderTerm) -> None:
-        config = self._topology.config
-        self._topology.record(leader_term, lambda old: settle_failover(old, str(first_endpoint(config, old))))
+        config = self.topology.config
+        self.topology.record(leader_term, lambda old: settle_failover(old, str(first_endpoint(config, old))))
 
     def _clear_metadata(self, leader_term: LeaderTerm) -> None:
-        self._topology.record(leader_term, self._unmanaged())
+        self.topology.record(leader_term, self._unmanaged())
 
     def _unmanaged(self) -> Changes:
         """Return the change that deletes the metadata about servers that Kingbus does not manage, or does not poll."""
-        unprotected = {} if self._topology.is_polled else Metadata.protected.to(())
+        unprotected = {} if self.topology.is_polled else Metadata.protected.to(())
         return Metadata.writable.to(None) | Metadata.promotion.to(None) | Metadata.drained.to(()) | unprotected
 
     def _run_promotion(self, leader_term: LeaderTerm) -> None:
-        promotion = self._topology.metadata.promotion
+        promotion = self.topology.metadata.promotion
         if promotion is None:
             return
         with self._changed:

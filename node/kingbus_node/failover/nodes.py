@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import Config
 from kingbus_node.util.addresses import Address
@@ -24,11 +23,6 @@ def replica_address(config: Config) -> Address | None:
     if listen.host not in ("0.0.0.0", "::"):
         return listen
     return None if peer is None else Address(peer.host, listen.port)
-
-
-def serving_nodes(cluster: Cluster, isolation: float) -> dict[Address, bool]:
-    """Return the cluster's `node_addresses`. Call it on the leader."""
-    return node_addresses(cluster.members(), cluster.info_of, isolation)
 
 
 def node_addresses(

@@ -25,7 +25,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.auth_plugins import UnknownKeyError
-from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.connection import brief_connection
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.same_server import read_key_like
@@ -40,7 +40,6 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
@@ -203,11 +202,7 @@ class OutageWatch:
         """Log in as the reader would."""
         state, settings, started = self._topology.state, self._topology.settings(), time.monotonic()
         try:
-            with (
-                contextlib.closing(Wakeup()) as wakeup,
-                contextlib.closing(ServerConnection.open(endpoint, settings, wakeup, None, _LOGIN_TIMEOUT)) as server,
-            ):
-                server.set_timeout(_LOGIN_TIMEOUT)
+            with brief_connection(endpoint, settings, _LOGIN_TIMEOUT) as server:
                 if (identity := source_identity(state)) and read_key_like(server, identity) != identity:
                     return Found.OTHER_SERVER
                 has_history = self._topology.is_managed and not state.metadata.settings.accept_missing

@@ -16,11 +16,12 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
-from kingbus_node.failover.monitor import LastPoll, ServerMonitor
+from kingbus_node.failover.monitor import LastPoll, ServerMonitor, unapplied_gtids
 from kingbus_node.failover.nodes import node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
 from kingbus_node.failover.outage import Outage
@@ -33,7 +34,7 @@ from kingbus_node.source.settings import first_endpoint, managed_settings
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, Writable
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
-from kingbus_node.util.addresses import Address
+from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.waiting import wait_until
 
@@ -221,6 +222,20 @@ class Topology:
             return poll.ip  # polled as a replica, which may not have had the whole log yet
         has_history = state.metadata.settings.accept_missing or not poll.lost_gtids
         return poll.ip if has_history and status.identity.key == source_identity(state) else None
+
+    def is_same_server(self, server: Address, ip: str) -> bool:
+        """Log in at another `ip` of `server`, as a dual-stack host has, and return whether it has the identity and all
+        transactions of the last poll.
+        """
+        known = self.observe().status(server)
+        if known is None:
+            return False
+        try:
+            with self.connect(PinnedAddress(server.host, server.port, ip)) as other:
+                found = other.poll()
+        except ServerError:
+            return False
+        return found.identity.key == known.identity.key and not unapplied_gtids(found, known.gtids.executed)
 
     def observe_again(
         self, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer

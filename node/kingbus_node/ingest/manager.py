@@ -24,11 +24,12 @@ import logging
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import AbstractContextManager, closing
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
+from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.driver import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
@@ -37,7 +38,7 @@ from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
-from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.connection import brief_connection
 from kingbus_node.dbserver.errors import Refused, ServerError
 from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas
 from kingbus_node.ingest.dump_marks import DumpMarks
@@ -71,7 +72,6 @@ from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
@@ -116,18 +116,6 @@ class _Reading:
     before: _Totals  # of the earlier readers
 
 
-class Membership(Protocol):
-    """This node's place in its cluster, as `Cluster` reports it."""
-
-    @property
-    def cluster_id(self) -> str: ...
-
-    @property
-    def has_quorum_contact(self) -> bool: ...
-
-    def members_without(self, feature: str, /) -> list[str]: ...
-
-
 class IngestManager:
     """The manager of the leader's source reader. Call `start` and `stop` once each; the rest is thread-safe."""
 
@@ -135,7 +123,7 @@ class IngestManager:
         self,
         live: LiveConfig,
         log: ReadableLog,
-        cluster: Membership,
+        cluster: Cluster,
         lend: Callable[[LeaderTerm, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
     ) -> None:
@@ -337,11 +325,7 @@ class IngestManager:
         metadata, endpoint = self._log.state.metadata, self.status().endpoint
         settings = effective_settings(self._config, metadata)
         try:
-            with (
-                closing(Wakeup()) as wakeup,
-                closing(ServerConnection.open(endpoint, settings, wakeup, None, _QUERY_TIMEOUT)) as connection,
-            ):
-                connection.set_timeout(_QUERY_TIMEOUT)
+            with brief_connection(endpoint, settings, _QUERY_TIMEOUT) as connection:
                 all_marked = self._marks.all_marked(metadata)
                 return enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked)
         except ServerError as error:

@@ -6,7 +6,6 @@ not notice that while the server is idle, and there is no dump while replication
 
 from __future__ import annotations
 
-from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
@@ -14,13 +13,12 @@ from kingbus_node.binlog.constants import FIRST_POSITION, EventType
 from kingbus_node.binlog.format_event import is_same_format
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.client.connection import brief_connection
 from kingbus_node.dbserver.client.short_dump import HEAD_EVENTS, ShortDump, short_dump
 from kingbus_node.dbserver.errors import Disconnected, DumpError
 from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.source.errors import Diverged
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.errors import ErrorCode
 
 _TIMEOUT: Final = 5.0
@@ -42,11 +40,7 @@ def check_fingerprint(endpoint: Address, settings: SourceSettings, identity: str
     """
     # COM_BINLOG_DUMP has 32 bits for the position. Beyond those, the FORMAT_DESCRIPTION must do.
     position = wanted.position if wanted.position < 1 << 32 else FIRST_POSITION
-    with (
-        closing(Wakeup()) as wakeup,
-        closing(ServerConnection.open(endpoint, settings, wakeup, timeout=_TIMEOUT)) as connection,
-    ):
-        connection.set_timeout(_TIMEOUT)
+    with brief_connection(endpoint, settings, _TIMEOUT) as connection:
         check_identity(connection, identity)
         with short_dump(connection, FilePosition(wanted.file, position), timeout=_TIMEOUT) as dump:
             if not _sends(dump, wanted, only_format=position == FIRST_POSITION):

@@ -8,7 +8,7 @@ from support.failover.testbed import MARIADB
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.managed.connect import connect_admin
-from kingbus_node.failover.other_address import is_same_server
+from kingbus_node.failover.topology import Topology
 from kingbus_node.util.addresses import Address
 
 
@@ -22,9 +22,9 @@ def test_other_address_needs_the_same_identity_and_history(pool):
     seen = SimpleNamespace(status=lambda _: known)
     topology = SimpleNamespace(observe=lambda: seen, connect=lambda at: connect_admin(at, settings, ""))
 
-    assert is_same_server(topology, endpoint, "127.0.0.1")
-    assert not is_same_server(topology, endpoint, "127.0.0.2"), "nothing listens there"
+    assert Topology.is_same_server(topology, endpoint, "127.0.0.1")
+    assert not Topology.is_same_server(topology, endpoint, "127.0.0.2"), "nothing listens there"
     server.sql(f"SET GLOBAL server_id = {known.identity.server_id + 1}")
-    assert not is_same_server(topology, endpoint, "127.0.0.1")
+    assert not Topology.is_same_server(topology, endpoint, "127.0.0.1")
     server.sql(f"SET GLOBAL server_id = {known.identity.server_id}", "RESET MASTER")
-    assert not is_same_server(topology, endpoint, "127.0.0.1")
+    assert not Topology.is_same_server(topology, endpoint, "127.0.0.1")

@@ -376,7 +376,7 @@ class Interrupter:
 class ServerConnection(Queries):
     """A logged-in connection to a MySQL or MariaDB server, for running statements and starting a dump.
 
-    `server_version`: the version in the server's handshake. `warnings`: messages for the user.
+    `warnings`: messages for the user.
     `tls`, `compression`: the protocol version and the algorithm in use, or None.
     """
 
@@ -384,7 +384,6 @@ class ServerConnection(Queries):
         self._client = client
         self.endpoint = endpoint
         self.user = user
-        self.server_version = client.server_version
         self.dialect = Dialect.of(client.server_version)
         self.timeout = QUERY_TIMEOUT
         self.tls = client.tls_version
@@ -554,6 +553,17 @@ class ServerConnection(Queries):
         """Close the connection, with COM_QUIT unless the socket was detached."""
         with contextlib.suppress(pymysql.err.Error):
             self._client.close()
+
+
+@contextlib.contextmanager
+def brief_connection(endpoint: Address, settings: SourceSettings, timeout: float) -> Iterator[ServerConnection]:
+    """Log in for one block. `timeout`, in seconds, applies to the login and to each statement. Raises ServerError."""
+    with (
+        contextlib.closing(Wakeup()) as wakeup,
+        contextlib.closing(ServerConnection.open(endpoint, settings, wakeup, None, timeout)) as connection,
+    ):
+        connection.set_timeout(timeout)
+        yield connection
 
 
 def read_user(settings: SourceSettings, setting: str = "source.user_file") -> str:

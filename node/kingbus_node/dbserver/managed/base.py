@@ -71,7 +71,7 @@ class ManagedServer(ABC):
         reconnect: Callable[[], tuple[Executor, ClusterIdentity]] | None = None,
     ) -> None:
         """`old_plugin`: MySQL has rpl_semi_sync_master. Only for a dry run, which may not be able to ask."""
-        self._server, self._cluster = server, cluster
+        self._server, self.cluster = server, cluster
         self.dialect = server.dialect
         self._reconnect = reconnect
         self._old_plugin = old_plugin
@@ -138,13 +138,9 @@ class ManagedServer(ABC):
         """The connection, for the readers of facts."""
         return self._server
 
-    @property
-    def cluster(self) -> ClusterIdentity:
-        return self._cluster
-
     def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state: see `poll_server`."""
-        return poll_server(self._server, self._cluster, is_routine=is_routine)
+        return poll_server(self._server, self.cluster, is_routine=is_routine)
 
     def upstream(self) -> Upstream | None:
         return read_upstream(self._server)
@@ -198,12 +194,12 @@ class ManagedServer(ABC):
         """Admit only administrators, and kill all clients, so that no client sees a waiting commit succeed."""
         self._set(deadline, self._fenced)
         for _ in range(_KILL_ROUNDS):  # a client that was logging in shows up in a later round
-            others = [s for s in read_clients(self._server, self._cluster) if _ACK_WAIT_STATE not in s.state]
+            others = [s for s in read_clients(self._server, self.cluster) if _ACK_WAIT_STATE not in s.state]
             if not others:
                 break
             self._kill(others, deadline)
         # Kill the semi-sync waiter last: MariaDB then reports success to all commits queued behind it.
-        self._kill(read_clients(self._server, self._cluster), deadline)
+        self._kill(read_clients(self._server, self.cluster), deadline)
 
     def stop_writes(self, deadline: float | None = None) -> None:
         """Stop the event scheduler and set read_only. `fence` alone keeps neither events nor administrators out.
@@ -216,7 +212,7 @@ class ManagedServer(ABC):
 
     def has_active_clients(self) -> bool:
         """Return whether a client that has not been killed is running a statement, which may be a commit."""
-        return any(s.command != "Sleep" for s in read_clients(self._server, self._cluster))
+        return any(s.command != "Sleep" for s in read_clients(self._server, self.cluster))
 
     def _kill(self, sessions: Sequence[ServerSession], deadline: float | None) -> None:
         for session in sessions:
@@ -286,7 +282,7 @@ class ManagedServer(ABC):
 
     def _control_replication(self, deadline: float | None, statement: str) -> None:
         """Run a statement that stops or starts replication, unless it would queue up behind an earlier stop."""
-        if waiting := describe_running_stop(self._server, self._cluster):
+        if waiting := describe_running_stop(self._server, self.cluster):
             raise StillStopping(waiting)
         try:
             self.execute(deadline, statement)
@@ -295,8 +291,8 @@ class ManagedServer(ABC):
                 raise
             # The server goes on with a statement whose client has timed out.
             self.close()
-            self._server, self._cluster = self._reconnect()
-            if waiting := describe_running_stop(self._server, self._cluster):
+            self._server, self.cluster = self._reconnect()
+            if waiting := describe_running_stop(self._server, self.cluster):
                 raise StillStopping(waiting) from error
             self.execute(deadline, statement)
 
