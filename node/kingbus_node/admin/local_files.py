@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import HEADER_LENGTH, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import EventHeader, FormatDescription, GtidList, PreviousGtids
+from kingbus_node.binlog.event import EventHeader, FormatDescription, parse_gtid_list, parse_previous_gtids
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
@@ -139,9 +139,9 @@ def _read_head(reader: LogReader, file: FileInfo) -> _Head | None:
             if checksum and not has_valid_crc(event):
                 break
             if event[4] == EventType.PREVIOUS_GTIDS:
-                executed = PreviousGtids.parse(event, checksum).gtids
+                executed = parse_previous_gtids(event, checksum)
             elif event[4] == EventType.GTID_LIST:
-                executed = GtidList.parse(event, checksum).state
+                executed = parse_gtid_list(event, checksum)
     except (BinlogError, ValueError):
         return None
     return _Head(description.header.timestamp, executed)

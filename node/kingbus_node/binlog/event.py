@@ -3,11 +3,11 @@
 They are for the few events whose content matters (file headers, rotates, GTIDs, heartbeats) and for display. Blocks of
 events go through `scan` and `transactions` instead.
 
-Each class represents one kind of event. `parse(event, checksum)` takes the whole event including its header, and
-whether it ends with a CRC32, which it does not verify (see `checksum.has_valid_crc`). It raises BinlogError for another
-event type or an inconsistent length. All integers are little endian. Layouts: libs/mysql/binlog/event/*.h in MySQL's
-source documentation, and "Replication Protocol" in MariaDB's knowledge base; checked against events captured from
-MySQL 9.7.4 and MariaDB 10.11.19.
+An event with one value has a function `parse_…(event, checksum)`, and the others have a class with such a `parse`. It
+takes the whole event including its header, and whether it ends with a CRC32, which it does not verify (see
+`checksum.has_valid_crc`). It raises BinlogError for another event type or an inconsistent length. All integers are
+little endian. Layouts: libs/mysql/binlog/event/*.h in MySQL's source documentation, and "Replication Protocol" in
+MariaDB's knowledge base; checked against events captured from MySQL 9.7.4 and MariaDB 10.11.19.
 """
 
 from __future__ import annotations
@@ -248,17 +248,10 @@ def gtid_text(event: Buffer, checksum: bool) -> str | None:
     return ":".join(filter(None, (format_uuid(uuid), tag, str(number)))) if number else None
 
 
-@dataclass(frozen=True, slots=True)
-class PreviousGtids:
-    """PREVIOUS_GTIDS (35): the GTIDs that the source had executed when it created the file."""
-
-    header: EventHeader
-    gtids: GtidSet
-
-    @classmethod
-    def parse(cls, event: Buffer, checksum: bool) -> PreviousGtids:
-        header, body = _split_event(event, checksum, EventType.PREVIOUS_GTIDS)
-        return cls(header, GtidSet.decode(body.rest()))
+def parse_previous_gtids(event: Buffer, checksum: bool) -> GtidSet:
+    """Return the GTIDs of a PREVIOUS_GTIDS (35): those that the source had executed when it created the file."""
+    _, body = _split_event(event, checksum, EventType.PREVIOUS_GTIDS)
+    return GtidSet.decode(body.rest())
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,33 +280,19 @@ class MariadbGtidEvent:
         return bool(self.flags & MariadbGtidFlag.STANDALONE)
 
 
-@dataclass(frozen=True, slots=True)
-class GtidList:
-    """GTID_LIST (163): MariaDB's binlog state at the start of the file; if artificial, the GTIDs that were skipped."""
-
-    header: EventHeader
-    state: MariadbState
-
-    @classmethod
-    def parse(cls, event: Buffer, checksum: bool) -> GtidList:
-        header, body = _split_event(event, checksum, EventType.GTID_LIST)
-        count = body.integer(_U32, "number of GTIDs") & 0x0FFFFFFF
-        body.at -= _U32.size
-        # An empty list has two bytes of padding (captured), since the dummy event for old replicas needs six bytes.
-        return cls(header, MariadbState.decode(body.read(_U32.size + 16 * count, "GTIDs")))
+def parse_gtid_list(event: Buffer, checksum: bool) -> MariadbState:
+    """Return a GTID_LIST (163): MariaDB's binlog state at the start of the file; if artificial, the skipped GTIDs."""
+    _, body = _split_event(event, checksum, EventType.GTID_LIST)
+    count = body.integer(_U32, "number of GTIDs") & 0x0FFFFFFF
+    body.at -= _U32.size
+    # An empty list has two bytes of padding (captured), since the dummy event for old replicas needs six bytes.
+    return MariadbState.decode(body.read(_U32.size + 16 * count, "GTIDs"))
 
 
-@dataclass(frozen=True, slots=True)
-class BinlogCheckpoint:
-    """BINLOG_CHECKPOINT (161): MariaDB's crash recovery needs no file before `name`."""
-
-    header: EventHeader
-    name: str
-
-    @classmethod
-    def parse(cls, event: Buffer, checksum: bool) -> BinlogCheckpoint:
-        header, body = _split_event(event, checksum, EventType.BINLOG_CHECKPOINT)
-        return cls(header, _text(body.read(body.integer(_U32, "length of a name"), "file name")))
+def parse_checkpoint(event: Buffer, checksum: bool) -> str:
+    """Return the file name in a BINLOG_CHECKPOINT (161): MariaDB's crash recovery needs no earlier file."""
+    _, body = _split_event(event, checksum, EventType.BINLOG_CHECKPOINT)
+    return _text(body.read(body.integer(_U32, "length of a name"), "file name"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -345,32 +324,18 @@ def _decompress(packed: bytes) -> bytes:
     return b"".join(unpack_zlib(Reader([packed])))
 
 
-@dataclass(frozen=True, slots=True)
-class AnnotateRows:
-    """ANNOTATE_ROWS (160): the statement that produced the following MariaDB row events."""
-
-    header: EventHeader
-    statement: bytes
-
-    @classmethod
-    def parse(cls, event: Buffer, checksum: bool) -> AnnotateRows:
-        header, body = _split_event(event, checksum, EventType.ANNOTATE_ROWS)
-        return cls(header, body.rest())
+def parse_annotation(event: Buffer, checksum: bool) -> bytes:
+    """Return the statement in an ANNOTATE_ROWS (160), which produced the following MariaDB row events."""
+    _, body = _split_event(event, checksum, EventType.ANNOTATE_ROWS)
+    return body.rest()
 
 
-@dataclass(frozen=True, slots=True)
-class Xid:
-    """XID (16): the commit of a transaction."""
-
-    header: EventHeader
-    xid: int
-
-    @classmethod
-    def parse(cls, event: Buffer, checksum: bool) -> Xid:
-        header, body = _split_event(event, checksum, EventType.XID)
-        xid = body.integer(_U64, "xid")
-        body.finish()
-        return cls(header, xid)
+def parse_xid(event: Buffer, checksum: bool) -> int:
+    """Return the number in an XID (16), the commit of a transaction."""
+    _, body = _split_event(event, checksum, EventType.XID)
+    xid = body.integer(_U64, "xid")
+    body.finish()
+    return xid
 
 
 @dataclass(frozen=True, slots=True)
@@ -417,16 +382,9 @@ class Heartbeat:
         return cls(header, name, position)
 
 
-@dataclass(frozen=True, slots=True)
-class Incident:
-    """INCIDENT (26): the source lost events; a replica stops here."""
-
-    header: EventHeader
-    message: str
-
-    @classmethod
-    def parse(cls, event: Buffer, checksum: bool) -> Incident:
-        header, body = _split_event(event, checksum, EventType.INCIDENT)
-        body.skip(2, "incident number")
-        length = body.read(1, "length of a message")[0]
-        return cls(header, _text(body.read(length, "message")))
+def parse_incident(event: Buffer, checksum: bool) -> str:
+    """Return the message of an INCIDENT (26): the source lost events, and a replica stops here."""
+    _, body = _split_event(event, checksum, EventType.INCIDENT)
+    body.skip(2, "incident number")
+    length = body.read(1, "length of a message")[0]
+    return _text(body.read(length, "message"))

@@ -36,7 +36,7 @@ from kingbus_node.binlog.constants import (
     type_name,
 )
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import GtidList, Heartbeat, PreviousGtids, Rotate
+from kingbus_node.binlog.event import Heartbeat, Rotate, parse_gtid_list, parse_previous_gtids
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.format_event import FORMAT_CREATED, LOG_POS, is_same_format
 from kingbus_node.binlog.groups import Groups, MysqlGroups
@@ -670,5 +670,5 @@ def _with_log_pos(event: bytes, log_pos: int) -> bytes:
 
 def _executed_before(event: memoryview, has_checksum: bool) -> ExecutedSet:
     if event[4] == EventType.GTID_LIST:
-        return GtidList.parse(event, has_checksum).state
-    return PreviousGtids.parse(event, has_checksum).gtids
+        return parse_gtid_list(event, has_checksum)
+    return parse_previous_gtids(event, has_checksum)

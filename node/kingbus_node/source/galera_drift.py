@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, EventType
-from kingbus_node.binlog.event import EventHeader, MariadbGtidEvent, Query, Xid
+from kingbus_node.binlog.event import EventHeader, MariadbGtidEvent, Query, parse_xid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.rows import ROW_EVENTS
 from kingbus_node.binlog.scan import CONTINUATION, event_of
@@ -56,7 +56,7 @@ class _Signature:
     def add(self, event: memoryview, has_checksum: bool) -> None:
         header = EventHeader.parse(event)
         if header.type == EventType.XID:
-            self.xid = Xid.parse(event, has_checksum).xid
+            self.xid = parse_xid(event, has_checksum)
         elif change := _change(header, event, has_checksum):
             self.content += zlib.crc32(change)
             self.time = header.timestamp if self.time is None else min(self.time, header.timestamp)

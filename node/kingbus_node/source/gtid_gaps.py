@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType
-from kingbus_node.binlog.event import GtidList
+from kingbus_node.binlog.event import parse_gtid_list
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import event_of, format_checksum
@@ -53,7 +53,7 @@ def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
             if event[4] == EventType.FORMAT_DESCRIPTION:
                 has_checksum = format_checksum(event) is ChecksumAlgorithm.CRC32
             elif event[4] == EventType.GTID_LIST:
-                return GtidList.parse(event, has_checksum).state
+                return parse_gtid_list(event, has_checksum)
             elif event[4] == EventType.MARIADB_GTID:
                 return None
     return None

@@ -17,7 +17,7 @@ from kingbus_node.binlog.build import (
 )
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import MAX_PACKET, EventFlag, EventType
-from kingbus_node.binlog.event import FormatDescription, GtidList, Heartbeat, Rotate
+from kingbus_node.binlog.event import EventHeader, FormatDescription, Heartbeat, Rotate, parse_gtid_list
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import Events, packet_offsets
 
@@ -55,8 +55,8 @@ def test_heartbeats_carry_positions_beyond_four_gigabytes(position: int, name: s
 def test_gtid_list() -> None:
     state = MariadbState.parse("0-11-5,0-12-7,3-1-1")
     event = gtid_list_event(state, server_id=11, checksum=True, log_pos=613)
-    parsed = GtidList.parse(event, True)
-    assert (parsed.state, parsed.header.log_pos, parsed.header.flags) == (state, 613, EventFlag.ARTIFICIAL)
+    parsed, header = parse_gtid_list(event, True), EventHeader.parse(event)
+    assert (parsed, header.log_pos, header.flags) == (state, 613, EventFlag.ARTIFICIAL)
     assert has_valid_crc(event)
 
 

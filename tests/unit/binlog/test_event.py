@@ -11,33 +11,29 @@ from support.binlogs import captured, make
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventFlag, EventType, Flavor, MariadbGtidFlag, type_name
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import (
-    AnnotateRows,
-    BinlogCheckpoint,
     EventHeader,
     FormatDescription,
     Gtid,
-    GtidList,
     Heartbeat,
-    Incident,
     MariadbGtidEvent,
-    PreviousGtids,
     Query,
     Rotate,
     XaPrepare,
-    Xid,
+    parse_annotation,
+    parse_checkpoint,
+    parse_gtid_list,
+    parse_incident,
+    parse_previous_gtids,
+    parse_xid,
 )
 from kingbus_node.binlog.gtid import format_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid
 
 UUID = "23a6aca3-e6a8-11f1-9b45-02fc00000001"
-Decoded = (
-    Query | Rotate | Xid | Gtid | PreviousGtids | XaPrepare | AnnotateRows | BinlogCheckpoint
-    | MariadbGtidEvent | GtidList
-)  # fmt: skip
-PARSERS: dict[int, Callable[[bytes, bool], Decoded]] = {
-    2: Query.parse, 4: Rotate.parse, 16: Xid.parse, 33: Gtid.parse, 34: Gtid.parse, 35: PreviousGtids.parse,
-    38: XaPrepare.parse, 42: Gtid.parse, 160: AnnotateRows.parse,
-    161: BinlogCheckpoint.parse, 162: MariadbGtidEvent.parse, 163: GtidList.parse, 165: Query.parse,
+PARSERS: dict[int, Callable[[bytes, bool], object]] = {
+    2: Query.parse, 4: Rotate.parse, 16: parse_xid, 33: Gtid.parse, 34: Gtid.parse, 35: parse_previous_gtids,
+    38: XaPrepare.parse, 42: Gtid.parse, 160: parse_annotation,
+    161: parse_checkpoint, 162: MariadbGtidEvent.parse, 163: parse_gtid_list, 165: Query.parse,
 }  # fmt: skip
 
 
@@ -51,8 +47,9 @@ def test_every_event_of_the_real_files_decodes(name: str) -> None:
     checksum = FormatDescription.parse(first).checksum is ChecksumAlgorithm.CRC32
     for event in others:
         if event[4] in PARSERS:
-            header = PARSERS[event[4]](event, checksum).header
-            assert header == EventHeader.parse(event)
+            decoded, header = PARSERS[event[4]](event, checksum), EventHeader.parse(event)
+            if isinstance(decoded, Query | Rotate | Gtid | XaPrepare | MariadbGtidEvent):
+                assert decoded.header == header
             assert header.size == len(event)
 
 
@@ -125,8 +122,8 @@ def test_anonymous_gtid() -> None:
 
 def test_previous_gtids_plain_and_tagged() -> None:
     empty, tagged = (of_type(name, 35)[0] for name in ("mysql-9.7.4-000001", "mysql-9.7.4-000009"))
-    assert str(PreviousGtids.parse(empty, True).gtids) == ""
-    assert str(PreviousGtids.parse(tagged, True).gtids) == (
+    assert str(parse_previous_gtids(empty, True)) == ""
+    assert str(parse_previous_gtids(tagged, True)) == (
         f"{UUID}:1-31:a_long_tag_name_of_32_characters:1:red:1-2,"
         "aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa:77:tag1:9223372036854775806"
     )
@@ -151,11 +148,11 @@ def test_extra_flags_of_mariadb_follow_the_id_of_a_group_commit() -> None:
 
 
 def test_gtid_list_and_checkpoint() -> None:
-    empty = GtidList.parse(of_type("mariadb-10.11.19-000001", 163)[0], True)
-    assert (empty.state.to_json(), empty.header.size) == ("", 29)
-    full = GtidList.parse(of_type("mariadb-10.11.19-000003", 163)[0], False)
-    assert full.state.to_json() == "0-11-45,7-11-1,7-99-2"
-    names = [BinlogCheckpoint.parse(event, True).name for event in of_type("mariadb-10.11.19-000005", 161)]
+    empty = of_type("mariadb-10.11.19-000001", 163)[0]
+    assert (parse_gtid_list(empty, True).to_json(), EventHeader.parse(empty).size) == ("", 29)
+    full = parse_gtid_list(of_type("mariadb-10.11.19-000003", 163)[0], False)
+    assert full.to_json() == "0-11-45,7-11-1,7-99-2"
+    names = [parse_checkpoint(event, True) for event in of_type("mariadb-10.11.19-000005", 161)]
     assert names == ["binlog.000004", "binlog.000005"]
 
 
@@ -194,14 +191,11 @@ def test_corrupt_compressed_queries_are_rejected(packed: bytes, message: str) ->
 
 
 def test_annotated_statement() -> None:
-    assert (
-        AnnotateRows.parse(of_type("mariadb-10.11.19-000001", 160)[0], True).statement
-        == b"insert into t(v) values('a')"
-    )
+    assert parse_annotation(of_type("mariadb-10.11.19-000001", 160)[0], True) == b"insert into t(v) values('a')"
 
 
 def test_xid_and_xa_prepare() -> None:
-    assert Xid.parse(of_type("mysql-9.7.4-000001", EventType.XID)[0], True).xid == 168
+    assert parse_xid(of_type("mysql-9.7.4-000001", EventType.XID)[0], True) == 168
     events = [XaPrepare.parse(event, True) for event in of_type("mysql-9.7.4-000001", EventType.XA_PREPARE)]
     assert [(e.one_phase, e.format_id, e.gtrid, e.bqual) for e in events] == [
         (False, 1, b"x1", b""),
@@ -219,12 +213,12 @@ def test_heartbeats_of_both_versions() -> None:
 
 def test_incident() -> None:
     event = make.Maker().event(EventType.INCIDENT, b"\1\0\x05hello")
-    assert Incident.parse(event, True).message == "hello"
+    assert parse_incident(event, True) == "hello"
 
 
 def test_an_event_of_another_type_is_refused_by_name() -> None:
     with pytest.raises(BinlogError, match=r"expected an event of type XID, found QUERY \(2\)"):
-        Xid.parse(make.Maker().query(b"x"), True)
+        parse_xid(make.Maker().query(b"x"), True)
     assert type_name(99) == "type 99"
 
 
@@ -245,4 +239,4 @@ def test_truncated_event_never_crashes_parser(kind: int) -> None:
 
 def test_wrong_size_field_is_rejected() -> None:
     with pytest.raises(BinlogError, match="expected an event of 30 bytes, found size field 31"):
-        Xid.parse(make.Maker().xid()[:-1], True)
+        parse_xid(make.Maker().xid()[:-1], True)

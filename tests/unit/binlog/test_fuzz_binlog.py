@@ -39,11 +39,11 @@ PARSERS: dict[str, Parse] = {
     "gtid set": GtidSet.decode,
     "gtid list": MariadbState.decode,
 } | {
-    cls.__name__: lambda data, cls=cls: cls.parse(data, True)  # type: ignore[misc]
-    for cls in (
-        decode.Rotate, decode.Gtid, decode.PreviousGtids, decode.MariadbGtidEvent, decode.GtidList,
-        decode.BinlogCheckpoint, decode.Query, decode.AnnotateRows, decode.Xid, decode.XaPrepare, decode.Heartbeat,
-        decode.Incident,
+    parse.__qualname__: lambda data, parse=parse: parse(data, True)  # type: ignore[misc]
+    for parse in (
+        decode.Rotate.parse, decode.Gtid.parse, decode.MariadbGtidEvent.parse, decode.Query.parse,
+        decode.XaPrepare.parse, decode.Heartbeat.parse, decode.parse_previous_gtids, decode.parse_gtid_list,
+        decode.parse_checkpoint, decode.parse_annotation, decode.parse_xid, decode.parse_incident,
     )
 }  # fmt: skip
 

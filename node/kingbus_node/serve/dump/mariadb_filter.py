@@ -27,7 +27,7 @@ from typing import Final
 import numpy as np
 
 from kingbus_node.binlog.constants import EventType
-from kingbus_node.binlog.event import GtidList
+from kingbus_node.binlog.event import parse_gtid_list
 from kingbus_node.binlog.groups import MariadbGroups
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.artificial import ArtificialEvents
@@ -260,7 +260,7 @@ class MariadbFilter:
         """Skip the groups after the UNTIL position. Return the final GTID_LIST once all domains have reached it."""
         view, gtids = groups.view, groups.gtids
         for row in np.flatnonzero(view.types == EventType.GTID_LIST).tolist():
-            self._passed = GtidList.parse(view.event(row), self._artificial.checksum).state
+            self._passed = parse_gtid_list(view.event(row), self._artificial.checksum)
         wanted = np.zeros(len(gtids), np.bool_)
         last = -1
         for domain, gtid in list(until.gtids.items()):

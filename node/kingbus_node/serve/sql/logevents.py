@@ -15,17 +15,17 @@ import numpy as np
 from kingbus_node.binlog.constants import FIRST_POSITION, EventFlag, EventType, MariadbGtidFlag
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import (
-    AnnotateRows,
-    BinlogCheckpoint,
     EventHeader,
     FormatDescription,
     Gtid,
-    GtidList,
     MariadbGtidEvent,
-    PreviousGtids,
     Query,
     Rotate,
-    Xid,
+    parse_annotation,
+    parse_checkpoint,
+    parse_gtid_list,
+    parse_previous_gtids,
+    parse_xid,
 )
 from kingbus_node.binlog.filtering.transactions import Rewriter
 from kingbus_node.binlog.gtid import format_uuid
@@ -137,7 +137,7 @@ def describe(kind: int, event: bytes, checksum: bool) -> str:
             rotate = Rotate.parse(event, checksum)
             return f"{rotate.name};pos={rotate.position}"
         case EventType.PREVIOUS_GTIDS:
-            return PreviousGtids.parse(event, checksum).gtids.format(",\n")
+            return parse_previous_gtids(event, checksum).format(",\n")
         case EventType.GTID | EventType.GTID_TAGGED:
             gtid = Gtid.parse(event, checksum)
             tag = f":{gtid.tag}" if gtid.tag else ""
@@ -148,9 +148,9 @@ def describe(kind: int, event: bytes, checksum: bool) -> str:
             maria = MariadbGtidEvent.parse(event, checksum)
             return f"{'' if maria.flags & MariadbGtidFlag.STANDALONE else 'BEGIN '}GTID {maria.gtid}"
         case EventType.GTID_LIST:
-            return f"[{GtidList.parse(event, checksum).state.to_json()}]"
+            return f"[{parse_gtid_list(event, checksum).to_json()}]"
         case EventType.BINLOG_CHECKPOINT:
-            return BinlogCheckpoint.parse(event, checksum).name
+            return parse_checkpoint(event, checksum)
         case EventType.QUERY | EventType.QUERY_COMPRESSED:
             query = Query.parse(event, checksum)
             statement = query.statement.decode("utf-8", "replace")
@@ -159,9 +159,9 @@ def describe(kind: int, event: bytes, checksum: bool) -> str:
             after = "" if xid is None else f" /* xid={xid} */"
             return f"{statement}{after}" if plain else f"use `{query.schema}`; {statement}{after}"
         case EventType.ANNOTATE_ROWS:
-            return AnnotateRows.parse(event, checksum).statement.decode("utf-8", "replace")
+            return parse_annotation(event, checksum).decode("utf-8", "replace")
         case EventType.XID:
-            return f"COMMIT /* xid={Xid.parse(event, checksum).xid} */"
+            return f"COMMIT /* xid={parse_xid(event, checksum)} */"
         case EventType.TABLE_MAP:
             name = mapped_name(event[DEFINITION_AT:])
             return f"{_table_id(event)} ({name.database}.{name.table})"

@@ -27,7 +27,7 @@ from kingbus_node.binlog.constants import (
     type_name,
 )
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import Incident, XaPrepare, gtid_text
+from kingbus_node.binlog.event import XaPrepare, gtid_text, parse_incident
 from kingbus_node.binlog.fragments import Fragments
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
@@ -212,7 +212,7 @@ class Scanner:
         """Take in an event without its checksum, other than a GTID event."""
         code, txn = event[4], self._txn
         if code == _INCIDENT:
-            reason = Incident.parse(_resized(event), False).message
+            reason = parse_incident(_resized(event), False)
             self._results.append(Gap(f"the source could not log some changes, and wrote an incident: {reason}"))
         elif code in self._skipped:
             return
