@@ -51,8 +51,6 @@ from kingbus_node.store.transfer import (
 logger = logging.getLogger(__name__)
 
 STREAM: Final = "segments"
-MIN_ENTRIES_TO_COPY: Final = 1000
-"""An empty log is filled by copying if the leader has committed at least this many entries."""
 _BLOCK: Final = 1 << 20
 _MAX_LINE: Final = 16 << 20
 _IDLE_SECONDS: Final = 30.0
@@ -85,7 +83,7 @@ class SegmentServer:
     `on_suspect` receives the index of an entry that a peer reports as corrupt. It must not block.
     """
 
-    def __init__(self, log: Log, rate: int, on_suspect: Callable[[int], None] = lambda _entry: None) -> None:
+    def __init__(self, log: Log, rate: int, on_suspect: Callable[[int], None]) -> None:
         self._log = log
         self._rate = rate
         self._on_suspect = on_suspect
@@ -180,16 +178,11 @@ class Copier:
     """Copies the leader's segments to this node. Only the Raft loop may call its methods.
 
     `on_end` is called in the copy's thread once `result` is ready. ``progress`` may be read from any thread.
+    An empty log is filled by copying if the leader has committed at least `min_entries` entries.
     """
 
     def __init__(
-        self,
-        log: Log,
-        journal: Journal,
-        open_stream: OpenStream,
-        on_end: Callable[[], None],
-        *,
-        min_entries: int = MIN_ENTRIES_TO_COPY,
+        self, log: Log, journal: Journal, open_stream: OpenStream, on_end: Callable[[], None], *, min_entries: int
     ) -> None:
         self._log = log
         self._journal = journal
@@ -203,14 +196,9 @@ class Copier:
         self._staged: StagedLog | None = None
         self._held_snapshot: tuple[str, Install] | None = None
         self._not_before = 0.0
-        self._progress: CopyProgress | None = None
+        self.progress: CopyProgress | None = None  # of the running copy
         self._has_leftovers = (log.directory / INCOMING).exists()  # whether an incomplete copy has left files behind
         self._clearing: threading.Thread | None = None
-
-    @property
-    def progress(self) -> CopyProgress | None:
-        """The progress of the running copy, or None. Thread-safe."""
-        return self._progress
 
     def close(self) -> None:
         """Stop the copy. The received data is kept, so that the next copy can resume."""
@@ -222,7 +210,7 @@ class Copier:
     def intercept(self, peer: str, message: Message) -> bool:
         """Inspect a message before the core does, and start a copy if one is due. Return True to hold it back."""
         if self._thread is not None:
-            if isinstance(message, Append | Install) and self._progress is not None and peer != self._progress.peer:
+            if isinstance(message, Append | Install) and self.progress is not None and peer != self.progress.peer:
                 self._interrupt()  # the leader has changed, and cannot replicate to this node during a copy
             if isinstance(message, Install):
                 self._held_snapshot = (peer, message)
@@ -265,13 +253,13 @@ class Copier:
         logger.info("copying the log from %s", peer)
         self._journal.copying = True
         self._abandoned.clear()
-        self._progress = CopyProgress(peer, 0, 0)
+        self.progress = CopyProgress(peer, 0, 0)
         thread = threading.Thread(target=self._run, args=(peer,), name="copy-segments", daemon=True)
         try:
             thread.start()
         except RuntimeError as error:  # the thread limit is temporary
             logger.warning("cannot copy the log from %s yet: %s", peer, error)
-            self._journal.copying, self._progress = False, None
+            self._journal.copying, self.progress = False, None
             return False
         self._thread = thread
         return True
@@ -280,7 +268,7 @@ class Copier:
         """Return the copied log and the held-back (peer, snapshot), either may be None, and reset for the next copy."""
         found = self._staged, self._held_snapshot
         self._has_leftovers = (self._log.directory / INCOMING).exists()
-        self._staged = self._held_snapshot = self._thread = self._progress = None
+        self._staged = self._held_snapshot = self._thread = self.progress = None
         self._not_before = time.monotonic() + _RETRY_SECONDS
         self._journal.copying = False
         return found
@@ -315,7 +303,7 @@ class Copier:
         self, receiver: SegmentReceiver, connection: socket.socket, responses: BinaryIO, peer: str
     ) -> StagedLog | None:
         done, total = receiver.done_bytes, receiver.total_bytes
-        self._progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
+        self.progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
         self._journal.check_free_space(total - done)
         started, before, logged = time.monotonic(), done, time.monotonic()
         while (needed := receiver.next()) is not None:
@@ -323,7 +311,7 @@ class Copier:
                 if self._stopping.is_set() or self._abandoned.is_set():
                     return None
                 done += count
-                self._progress = CopyProgress(peer, done, total)
+                self.progress = CopyProgress(peer, done, total)
                 if time.monotonic() - logged > 5:
                     logged = time.monotonic()
                     logger.info("copied %d of %d MiB of the log", done >> 20, total >> 20)

@@ -30,13 +30,10 @@ class MemberStatus:
     :param leader: the member is the leader, as far as this node knows
     :param reachable: the member is connected, or is this node. On the leader, a voter must also be admitted
     :param match: the last entry that is known to be durable on the member
-    :param term: the current term; set only for this node
     :param admitted: the member's incarnation is admitted; False for a new or replaced data directory
     :param round_trip: the measured round-trip time in seconds
     :param contact: seconds since the leader sent the newest message that the member has responded to
     :param in_flight_bytes: bytes of entries that were sent and are not yet acknowledged
-    :param connections: the number of links to the member so far, including closed ones
-    :param sent_bytes, received_bytes: the totals over those links
     """
 
     name: str
@@ -47,14 +44,10 @@ class MemberStatus:
     leader: bool
     reachable: bool
     match: int | None = None
-    term: int | None = None
     admitted: bool | None = None
     round_trip: float | None = None
     contact: float | None = None
     in_flight_bytes: int | None = None
-    connections: int = 0
-    sent_bytes: int = 0
-    received_bytes: int = 0
 
 
 class MemberTable:
@@ -170,7 +163,6 @@ class MemberTable:
         link = self._peers.links.get(address)
         leadership = raft.leadership
         progress = leadership.progress.get(address) if leadership is not None else None
-        traffic = self._peers.traffic(address)
         voter = member.role is MemberRole.VOTER
         return MemberStatus(
             name=self.name_of(address),
@@ -182,7 +174,6 @@ class MemberTable:
             reachable=is_local
             or (link is not None and (not voter or leadership is None or leadership.counts(address))),
             match=raft.durable_index if is_local else progress.match if progress else None,
-            term=raft.term if is_local else None,
             admitted=raft.data_dir.admitted
             if is_local
             else progress.admitted
@@ -191,7 +182,4 @@ class MemberTable:
             round_trip=link.round_trip if link else None,
             contact=max(0.0, time.monotonic() - progress.contact) if progress else None,
             in_flight_bytes=progress.in_flight_bytes if progress else None,
-            connections=traffic.connections,
-            sent_bytes=traffic.sent,
-            received_bytes=traffic.received,
         )

@@ -11,7 +11,6 @@ from kingbus_node.config.schema import RaftSettings
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.util.addresses import Address
 
-DEFAULT_IN_FLIGHT = 64 << 20
 POSITIONS = "positions"
 """The key in `ClusterOptions.info` by which a node says that it supports a source without GTIDs."""
 REJOIN_KEY = "rejoin_key"
@@ -62,7 +61,7 @@ class ClusterOptions:
     min_free_bytes: int = DEFAULT_MIN_FREE
     append_bytes: int = 1 << 20
     window_bytes: int = 32 << 20
-    max_in_flight: int = DEFAULT_IN_FLIGHT
+    max_in_flight: int = 64 << 20
     slow_sync: float = 5.0
     copy_rate: int = 200 << 20
     copy_behind: int = 1000

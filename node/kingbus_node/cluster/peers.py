@@ -6,7 +6,6 @@ import logging
 import select
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.cluster.transport.frames import MAX_TAIL, Framed, Ping, Pong, encode_frame
@@ -22,21 +21,6 @@ from kingbus_node.store.errors import CorruptLogError
 logger = logging.getLogger(__name__)
 
 _PEER_TIMEOUT: Final = 3.0
-
-
-@dataclass(frozen=True, slots=True)
-class Traffic:
-    """The number of links to one peer so far, and the bytes sent and received on them."""
-
-    connections: int = 0
-    sent: int = 0
-    received: int = 0
-
-    def plus(self, link: Link) -> Traffic:
-        """Return these totals plus the traffic of `link`."""
-        sent = sum(lane.sent_bytes for lane in link.lanes)
-        received = sum(lane.received_bytes for lane in link.lanes)
-        return Traffic(self.connections + 1, self.sent + sent, self.received + received)
 
 
 class Peers:
@@ -58,15 +42,8 @@ class Peers:
         self._raft = raft
         self._transport = transport
         self._on_corruption = on_corruption
-        self._traffic: dict[str, Traffic] = {}
         self._dialed_members: object = None
         self._closed = False
-
-    def traffic(self, address: str) -> Traffic:
-        """Return the total traffic with a peer."""
-        traffic = self._traffic.get(address, Traffic())
-        link = self.links.get(address)
-        return traffic if link is None else traffic.plus(link)
 
     # Connecting
 
@@ -122,10 +99,8 @@ class Peers:
             self.poll.unregister(lane.fd)
             self.unread.discard(lane.fd)
             del self.lanes[lane.fd]
-        self._traffic[link.address] = self.traffic(link.address)
         del self.links[link.address]
         if self._raft.configuration.get(link.address) is None:  # keep no state for arbitrary non-members
-            del self._traffic[link.address]
             self.greetings = {address: hello for address, hello in self.greetings.items() if address != link.address}
         link.close()
         self._transport.link_closed(link.address, link.number)

@@ -31,10 +31,10 @@ class FileHandle:
 
     __slots__ = ("fd", "path")
 
-    def __init__(self, path: Path, flags: int, mode: int = 0o640) -> None:
+    def __init__(self, path: Path, flags: int) -> None:
         self.path = path
         self.fd = -1
-        self.fd = os.open(path, flags | os.O_CLOEXEC, mode)
+        self.fd = os.open(path, flags | os.O_CLOEXEC, 0o640)
 
     def size(self) -> int:
         return os.fstat(self.fd).st_size

@@ -340,8 +340,30 @@ def parse(data: Buffer, offset: int = 0) -> Encoded:
 
 def decode(data: Buffer, offset: int = 0) -> tuple[Entry, Header]:
     """Verify and decode the entry at `offset`; its payload is a view of `data`. Raises InvalidEntryError."""
-    header, view = _verify(data, offset)
-    return assemble(header, view), header
+    header, body = _verify(data, offset)
+    try:
+        kind = Kind(header.kind)
+    except ValueError:
+        raise InvalidEntryError(
+            f"entry {header.index} is of unknown kind {header.kind}: written by a newer release?"
+        ) from None
+    table = header.meta_len + 4 * header.packet_count
+    entry = Entry(
+        kind=kind,
+        flags=header.flags,
+        file_id=header.file_id,
+        timestamp=header.timestamp,
+        start_pos=header.start_pos,
+        end_pos=header.end_pos,
+        meta=Meta.decode(body[: header.meta_len]),
+        packets=np.frombuffer(body, "<u4", header.packet_count, header.meta_len),
+        payload=body[table:],
+        event_count=header.event_count,
+        transaction_count=header.transaction_count,
+        index=header.index,
+        term=header.term,
+    )
+    return entry, header
 
 
 def _verify(data: Buffer, offset: int) -> tuple[Header, memoryview]:
@@ -358,32 +380,6 @@ def _verify(data: Buffer, offset: int) -> tuple[Header, memoryview]:
             f"the body of entry {header.index} has checksum {crc:#010x}, expected {header.body_crc:#010x}"
         )
     return header, view
-
-
-def assemble(header: Header, body: memoryview) -> Entry:
-    """Build an entry from its header and its verified body."""
-    try:
-        kind = Kind(header.kind)
-    except ValueError:
-        raise InvalidEntryError(
-            f"entry {header.index} is of unknown kind {header.kind}: written by a newer release?"
-        ) from None
-    table = header.meta_len + 4 * header.packet_count
-    return Entry(
-        kind=kind,
-        flags=header.flags,
-        file_id=header.file_id,
-        timestamp=header.timestamp,
-        start_pos=header.start_pos,
-        end_pos=header.end_pos,
-        meta=Meta.decode(body[: header.meta_len]),
-        packets=np.frombuffer(body, "<u4", header.packet_count, header.meta_len),
-        payload=body[table:],
-        event_count=header.event_count,
-        transaction_count=header.transaction_count,
-        index=header.index,
-        term=header.term,
-    )
 
 
 def _check_packets(entry: Entry) -> None:

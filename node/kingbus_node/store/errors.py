@@ -73,10 +73,9 @@ class UnknownFileError(StoreError):
 
 
 class PositionPastEndError(StoreError):
-    """A position is past the committed end of its file. `end` is that end position."""
+    """A position is past the committed end of its file."""
 
     def __init__(self, name: str, position: int, end: int) -> None:
-        self.end = end
         super().__init__(f"position {position} is past the end of {name}, which holds {end} bytes")
 
 

@@ -30,13 +30,13 @@ def begin_install(directory: Path, first_indexes: Sequence[int]) -> None:
     write_atomically(directory / MARKER_NAME, json.dumps(list(first_indexes)).encode())
 
 
-def finish_install(directory: Path) -> bool:
-    """Complete a pending replacement and return whether there was one. Raises OSError or CorruptLogError."""
+def finish_install(directory: Path) -> None:
+    """Complete a pending replacement, if there is one. Raises OSError or CorruptLogError."""
     marker, incoming = directory / MARKER_NAME, directory / INCOMING
     if not marker.exists():
         if incoming.exists() and not any(path.suffix in (".log", ".part") for path in incoming.iterdir()):
             shutil.rmtree(incoming)  # left over from a completed replacement
-        return False
+        return
     try:
         first_indexes = {int(first) for first in json.loads(marker.read_bytes())}
     except (ValueError, TypeError) as error:
@@ -55,4 +55,3 @@ def finish_install(directory: Path) -> bool:
     marker.unlink()
     fsync_directory(directory)
     shutil.rmtree(incoming, ignore_errors=True)
-    return True

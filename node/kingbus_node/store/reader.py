@@ -52,16 +52,12 @@ class LogReader:
     """A thread-safe reader of the log. Returned values do not change afterwards."""
 
     def __init__(
-        self,
-        directory: Path,
-        watermark: Watermark | None = None,
-        on_corruption: CorruptionHandler = no_repair,
-        remote: RemoteSegments | None = None,
+        self, directory: Path, on_corruption: CorruptionHandler = no_repair, remote: RemoteSegments | None = None
     ) -> None:
         """Open the log in `directory` for reading. `Log.open` must have opened it at least once."""
         self.on_corruption = on_corruption
         self._directory = directory
-        self._watermark = Watermark.open(directory) if watermark is None else watermark
+        self._watermark = Watermark.open(directory)
         self._segments = Segments(directory, lambda: self.visible_index, lambda: self._watermark.generation, remote)
         self._lock = threading.Lock()
         self._state = LogState()  # as of the last call of `state`
@@ -138,11 +134,6 @@ class LogReader:
     def file(self, file_id: int) -> FileInfo:
         """Return a source file by id. Raises PurgedError if it is too old, UnknownFileError if it is too new."""
         return self._file(self.state(), file_id)
-
-    def next_file(self, file_id: int) -> FileInfo | None:
-        """Return the file after `file_id`, or None if that is the current one. Raises PurgedError."""
-        state = self.state()
-        return None if file_id >= state.file_id else self._file(state, file_id + 1)
 
     def file_by_name(self, name: str) -> FileInfo | None:
         """Return the retained source file that replicas know as `name`, or None."""

@@ -23,8 +23,8 @@ def begin_reset(directory: Path, header: SegmentHeader) -> None:
     write_atomically(log_path(directory, header.first_index).with_suffix(SUFFIX), header.encode())
 
 
-def finish_reset(directory: Path) -> bool:
-    """Complete a pending reset and return whether there was one. A corrupt header raises before any removal."""
+def finish_reset(directory: Path) -> None:
+    """Complete a pending reset, if there is one. A corrupt header raises before any removal."""
     for path in directory.glob("*" + SUFFIX):
         first = int(path.stem)
         read_header(FileHandle(path, os.O_RDONLY), first)
@@ -37,5 +37,4 @@ def finish_reset(directory: Path) -> bool:
         FileHandle(index_path(directory, first), os.O_RDWR | os.O_CREAT | os.O_TRUNC)
         path.rename(log_path(directory, first))
         fsync_directory(directory)
-        return True
-    return False
+        return

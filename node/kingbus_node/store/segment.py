@@ -100,10 +100,6 @@ class Located(NamedTuple):
     header: Header
     meta: bytes
 
-    @property
-    def end(self) -> int:
-        return self.offset + self.header.size
-
 
 def verify_entry(file: FileHandle, offset: int, index: int, end: int, sums: list[int] | None = None) -> Header | str:
     """Verify that entry `index` is intact at `offset` and ends by `end`. Return its header, or the problem as text.

@@ -67,12 +67,7 @@ class SharedRuns:
         self._min_run_bytes = min_run_bytes
         self._lock = threading.Lock()
         self._kept: deque[_Kept] = deque()  # oldest first
-        self._size = 0
-
-    @property
-    def size(self) -> int:
-        """The memory in use, in bytes."""
-        return self._size
+        self.size = 0  # the memory in use, in bytes
 
     def add(self, origin: object, run: VerifiedRun) -> None:
         """Keep a copy of `run`, whose data the caller may then change."""
@@ -86,10 +81,10 @@ class SharedRuns:
         if size > self._max_bytes:
             return
         with self._lock:
-            while self._size + size > self._max_bytes:
-                self._size -= self._kept.popleft().size
+            while self.size + size > self._max_bytes:
+                self.size -= self._kept.popleft().size
             self._kept.append(_Kept(run, origin, range(first, first + len(records)), size, time.monotonic()))
-            self._size += size
+            self.size += size
 
     def find(self, origin: object, index: int, max_bytes: int) -> VerifiedRun | None:
         """Return up to `max_bytes` of entries from entry `index` on, or None if that entry is not here or is larger."""
@@ -101,4 +96,4 @@ class SharedRuns:
         """Drop the runs that are older than `seconds`."""
         with self._lock:
             while self._kept and self._kept[0].added <= time.monotonic() - seconds:
-                self._size -= self._kept.popleft().size
+                self.size -= self._kept.popleft().size

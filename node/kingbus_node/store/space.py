@@ -13,7 +13,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-GRACE: Final = 3.0
+_GRACE: Final = 3.0  # seconds for retention to free space, while between half and all of the minimum is free
 _WRITE_FAILURE_HOLD: Final = 1.0
 _CHECK_INTERVAL: Final = 0.05
 _COMMAND_RESERVE: Final = 8 << 20  # free bytes that commands need; fewer if the minimum is small
@@ -22,15 +22,13 @@ _COMMAND_RESERVE: Final = 8 << 20  # free bytes that commands need; fewer if the
 class DiskSpace:
     """The free space on one directory's disk. One thread calls `check`; any may read the result."""
 
-    def __init__(self, directory: Path, min_free_bytes: int, *, grace: float = GRACE) -> None:
-        """`grace`: seconds for retention to free space, while between half and all of `min_free_bytes` is free."""
+    def __init__(self, directory: Path, min_free_bytes: int) -> None:
         self.directory = directory
         self.min_free_bytes = min_free_bytes
         self.low = False
         """Whether reading from the source should stop."""
         self.exhausted = False
         """Whether there is no space even for the log entries of admin commands, such as a purge."""
-        self._grace = grace
         self._checked_at = float("-inf")
         self._low_since: float | None = None
 
@@ -56,7 +54,7 @@ class DiskSpace:
         since = self._low_since
         if since is None:
             since = self._low_since = now
-        return was_low or free < minimum // 2 or now - since >= self._grace
+        return was_low or free < minimum // 2 or now - since >= _GRACE
 
     def describe(self) -> str:
         return (

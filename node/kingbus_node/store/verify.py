@@ -38,7 +38,7 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
-from kingbus_node.binlog.scan import EVENT_AT, format_checksum
+from kingbus_node.binlog.scan import EVENT_AT, event_of, format_checksum
 from kingbus_node.store.durable import FileHandle, read_at
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError, InvalidEntryError
@@ -217,8 +217,7 @@ def _has_checksums(payload: memoryview) -> bool:
     """Return whether the source file that begins with `payload` has event checksums, according to its first event."""
     if len(payload) <= _TYPE_AT or payload[_TYPE_AT] != EventType.FORMAT_DESCRIPTION:
         return False
-    event = payload[EVENT_AT : EVENT_AT - 1 + int.from_bytes(payload[:3], "little")]
-    return format_checksum(event) is ChecksumAlgorithm.CRC32
+    return format_checksum(event_of(payload, 0)) is ChecksumAlgorithm.CRC32
 
 
 def _duplicate_gtids(state: LogState, meta: Meta) -> str:

@@ -558,7 +558,7 @@ class Member:
         kept, newest = log.durable_index, log._segments.newest
         end = log._segments.open(newest).header().data_start
         for located, _ in log._segments.entries(newest, kept):
-            end = located.end
+            end = located.offset + located.header.size
         abandon(log)
         os.truncate(log_path(self.disk.directory, newest), end)
 

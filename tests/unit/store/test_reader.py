@@ -85,7 +85,7 @@ def test_every_event_is_found_by_file_and_position(plan: list[tuple[str, int]], 
         for file_id, end in history.ends.items():
             index, offset = reader.locate(file_id, end)
             assert offset == 0
-            following = reader.next_file(file_id)
+            following = next((info for info in reader.files() if info.id == file_id + 1), None)
             assert index == (history.log.last_index + 1 if following is None else following.start_index)
             with pytest.raises(PositionPastEndError):
                 reader.locate(file_id, end + 1)
@@ -300,7 +300,7 @@ def test_file_by_name_after_basename_change(tmp_path: Path) -> None:
     oldest = reader.oldest_file()
     assert oldest is not None
     assert oldest.name == "binlog.000001"
-    assert reader.next_file(6) is None
+    assert reader.current_file() == reader.file(6)
     with pytest.raises(UnknownFileError):
         reader.file(7)
     with pytest.raises(UnknownFileError):

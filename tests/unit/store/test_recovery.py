@@ -39,7 +39,8 @@ def boundaries(log: Log) -> list[int]:
     """Return the end offsets of the newest segment's header block and entries."""
     segment = log._segments.open(log._segments.newest)
     ends = [segment.header().data_start]
-    ends += [located.end for located, _ in log._segments.entries(segment.first_index, log.last_index)]
+    entries = log._segments.entries(segment.first_index, log.last_index)
+    ends += [located.offset + located.header.size for located, _ in entries]
     return ends
 
 

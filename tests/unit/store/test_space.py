@@ -19,7 +19,7 @@ class Disk:
         self.free = 10_000
         monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=self.free, f_frsize=1))
         self.full_at = 0.0
-        self.space = DiskSpace(Path("/d"), 1000, grace=3.0)
+        self.space = DiskSpace(Path("/d"), 1000)
 
     def is_low(self, free: int, after: float = 1.0) -> bool:
         self.now += after
