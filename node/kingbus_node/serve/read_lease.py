@@ -22,7 +22,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
+
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.store.log import Log
 
 logger = logging.getLogger(__name__)
 
@@ -30,48 +33,17 @@ _RENEWALS_PER_LEASE: Final = 12
 _MAX_INTERVAL: Final = 0.25
 
 
-class QuorumContact(Protocol):
-    """The part of `cluster.cluster.Cluster` that the lease needs."""
-
-    @property
-    def contact(self) -> float:
-        """A lower bound on the time of the last quorum contact; minus infinity if there was none."""
-
-    @property
-    def waiting_for(self) -> str | None:
-        """Why this node has no quorum contact, as a status message."""
-
-    @property
-    def ineligible_reason(self) -> str | None:
-        """Why this node may not serve even with quorum contact, or None."""
-
-    @property
-    def commit_index(self) -> int:
-        """The last entry that is committed on this node."""
-
-    @property
-    def known_commit_index(self) -> int:
-        """The last committed entry that this node has heard of."""
-
-
-class LeaseStore(Protocol):
-    """The part of `store.log.Log` that the lease needs."""
-
-    def publish_contact(self, nanoseconds: int) -> None:
-        """Publish the start of the lease to the serve processes."""
-
-
 class ReadLease:
     """A thread that renews the read lease several times per lease period. Start and stop it once.
 
     :param duration: the length of the lease in seconds
-    :param clock: the clock of `QuorumContact.contact`
+    :param clock: the clock of `Cluster.contact`
     """
 
     def __init__(
         self,
-        consensus: QuorumContact,
-        store: LeaseStore,
+        consensus: Cluster,
+        store: Log,
         duration: float,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:

@@ -23,10 +23,11 @@ from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.login_throttle import LoginThrottle, RateLimitedLogger
 from kingbus_node.serve.memory import ConnectionMemory, MemoryBudget
 from kingbus_node.serve.sql.executor import SqlResult, SqlSession
+from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.serve.sql.modes import greeting_flags
 from kingbus_node.serve.sql.privileges import Privilege, check
 from kingbus_node.serve.sql.variables import format_value
-from kingbus_node.serve.sql.view import DUMP_STATE, NodeServices, Process, ServerView, dump_command
+from kingbus_node.serve.sql.view import DUMP_STATE, NodeServices, Process, dump_command
 from kingbus_node.serve.tls import ServerContext
 from kingbus_node.serve.users import User, Users
 from kingbus_node.store.errors import StoreError
@@ -96,11 +97,10 @@ class WorkerContext:
     dump: streams until the connection should close. Raises `MySQLError` to refuse.
     """
 
-    view: ServerView
+    view: LogView
     users: Users
     rsa: RsaPair
     tls: Callable[[], ServerContext | None]
-    require_tls: bool
     node: NodeServices
     unready_reason: Callable[[], str | None]
     dump: Callable[[DumpRequest, ConnectionInfo, ClientChannel], None]
@@ -254,7 +254,7 @@ class ClientSession:
         self._capabilities = response.capabilities & offered
         self._collation = response.charset
         self._record_client(response.attributes)
-        if self._server.require_tls and not self.info.tls:
+        if view.tls_required and not self.info.tls:
             raise error(
                 ErrorCode.SECURE_TRANSPORT_REQUIRED,
                 "Connections using insecure transport are prohibited while --require_secure_transport=ON.",

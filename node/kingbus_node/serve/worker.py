@@ -113,16 +113,7 @@ class Worker:
         self._progress_slots: dict[int, int] = {}  # by connection
         fetcher = None if options.archive_cache is None else _ArchiveFetcher(options.archive_cache, core)
         self._reader = LogReader(options.log_dir, on_corruption=self._repair, remote=fetcher)
-        self._view = LogView(
-            self._reader,
-            server_id=options.server_id,
-            port=settings.port,
-            version=options.version,
-            tls_required=options.tls_require,
-            compression_algorithms=options.compression_algorithms,
-            max_connections=options.max_connections,
-            started=settings.started,
-        )
+        self._view = LogView(self._reader, options, port=settings.port, started=settings.started)
         self._dump_settings = _dump_settings(options)
         self._read_lease = options.read_lease
         self._poll_ms = (
@@ -141,7 +132,6 @@ class Worker:
             users=Users(options.users_file, log_warnings=settings.is_first, tables=options.tables),
             rsa=RsaPair(options.keys_dir),
             tls=self._tls.get,
-            require_tls=options.tls_require,
             node=_NodeServices(self, core, self._view),
             unready_reason=self._unready_reason,
             dump=self._dump,
@@ -253,16 +243,16 @@ class Worker:
         self._core.notify(ConnectionTable.log_in, info.connection_id, info.user, database)
 
     def _pass_through(self, sql: SqlSession, channel: ClientChannel) -> PassThrough:
-        from kingbus_node.serve.passthrough.relay import PassThrough, Services  # slow to import, and often unused
+        from kingbus_node.serve.passthrough.relay import PassThrough  # slow to import, and often unused
 
         conn_id = sql.info.connection_id
-        services = Services(
+        return PassThrough(
+            sql,
+            channel,
             self._reader,
-            self._view,
             admit=lambda: self._core.call(_REQUEST_SECONDS, Dispatcher.admit_query, conn_id),
             release=lambda: self._core.notify(ConnectionTable.end_query, conn_id),
         )
-        return PassThrough(sql, channel, services)
 
     def kill(self, conn_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
         with self._sessions_lock:

@@ -74,6 +74,7 @@ class TestServer:
         dump: Callable[[DumpRequest, ConnectionInfo, ClientChannel], None] | None = None,
     ) -> None:
         self.view = FakeView.of_mariadb() if mariadb else FakeView()
+        self.view.tls_required = require_tls
         self.neighbours = FakeNeighbours()
         self.dumps: list[tuple[DumpRequest, ConnectionInfo]] = []
         self.logins: list[str] = []
@@ -84,7 +85,6 @@ class TestServer:
             users=Users(keys.directory / "users.yaml"),
             rsa=keys.rsa,
             tls=keys.tls.get if tls else lambda: None,
-            require_tls=require_tls,
             node=self.neighbours,
             unready_reason=lambda: unready,
             dump=dump or self._record_dump,

@@ -22,7 +22,7 @@ SOURCE_UUID = "3091a0af-e696-11f1-9062-02fc00000001"
 
 @dataclass
 class FakeView:
-    """A fake `view.ServerView`."""
+    """A fake `LogView`."""
 
     mariadb: bool = False
     version: str = "9.7.4-2"

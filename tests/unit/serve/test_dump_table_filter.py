@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from unit.serve.dumps import CAPABLE, CRC32, TIMEOUT, by_gtid, by_position
@@ -34,6 +35,7 @@ from kingbus_node.binlog.event import MariadbGtidEvent
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.dump import rewriting
 from kingbus_node.serve.dump.dump import StopReason
+from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.store.cursor import Cursor
 from kingbus_node.wire.errors import ErrorCode
@@ -297,7 +299,8 @@ def test_show_binlog_events_describes_only_what_the_user_may_see(log):
     log.rows(["hr.pay", "shop.orders"])
     for text in ("DROP TABLE cards, orders", "GRANT ALL ON *.* TO u", "SELECT f()", "TRUNCATE orders"):
         log.commit(query(text))
-    view = LogView(log.served.reader, server_id=1, port=1, version="auto", tls_required=False, started=0)
+    options = ServeOptions(Path(), Path(), Path(), "", port=0, workers=1, server_id=1)
+    view = LogView(log.served.reader, options, port=1, started=0)
     events = list(view.events(None, 4, SHOP))
     shown = [event.info for event in events if event[2] in ("Query", "Table_map")]
     assert shown == ["use `shop`; BEGIN", "", "table_id: 0 (shop.orders)", "", "", "", "use `shop`; TRUNCATE orders"]

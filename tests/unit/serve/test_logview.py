@@ -13,8 +13,8 @@ from support.binlogs.captured import events
 from unit.serve.binlogs import Importer
 
 from kingbus_node.binlog.constants import EventType, Flavor
+from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.sql.logview import LogView
-from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.store.entry import Json
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -45,7 +45,8 @@ class Logs:
             importer.events(f"binlog.{number:06}", events(file) if isinstance(file, str) else file)
         reader = LogReader(log.directory)
         self._readers.append(reader)
-        return LogView(reader, server_id=101, port=3306, version="auto", tls_required=False, started=started)
+        options = ServeOptions(log.directory, Path(), Path(), "", port=0, workers=1, server_id=101)
+        return LogView(reader, options, port=3306, started=started)
 
     def close(self) -> None:
         for reader in self._readers:
@@ -62,7 +63,7 @@ def logs(tmp_path: Path) -> Iterator[Logs]:
 
 
 def test_view_of_an_empty_log(logs: Logs) -> None:
-    view: ServerView = logs.view(Flavor.MYSQL)
+    view = logs.view(Flavor.MYSQL)
     assert (view.mariadb, view.version, view.server_uuid, view.server_id) == (False, "9.7.4-2", UUID, 101)
     assert (view.checksum, view.executed(), view.purged()) == ("CRC32", "", "")
     assert view.current_file() is None

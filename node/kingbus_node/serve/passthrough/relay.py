@@ -13,7 +13,7 @@ import contextlib
 import logging
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from kingbus_node.dbserver.client.connection import ClientLogin
@@ -29,14 +29,13 @@ from kingbus_node.serve.passthrough.settings import SessionSettings
 from kingbus_node.serve.passthrough.statements import Evaluate, Kind, StatementPlan, plan
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Grammar
-from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.serve.users import QueryAccount
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.control import CallError
 from kingbus_node.util.sql_syntax import FLAGS, NOT_CODE
 from kingbus_node.wire.capabilities import Capability, ServerStatus
 from kingbus_node.wire.commands import Command, parse_query
-from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
+from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, fatal_error
 
 logger = logging.getLogger(__name__)
 
@@ -78,26 +77,27 @@ _OFFLINE_REFUSED: Final = re.compile(rb"(?i)gtid_executed|gtid_(?:binlog|current
 """Variables that the node could answer, but not with the source's current value."""
 
 
-@dataclass(frozen=True, slots=True)
-class Services:
-    """The parts of the serve process that a session uses."""
-
-    reader: LogReader
-    view: ServerView
-    admit: Callable[[], Route]
-    """Take a slot among the node's connections to the source, and return the route. Raises `CallError`."""
-    release: Callable[[], None]
-
-
 class PassThrough:
     """Relays one client session's commands to the source. Other threads may call only `release_if_closed`."""
 
-    def __init__(self, sql: SqlSession, channel: ClientChannel, services: Services) -> None:
-        """`sql` answers the statements that stay on the node."""
+    def __init__(
+        self,
+        sql: SqlSession,
+        channel: ClientChannel,
+        reader: LogReader,
+        *,
+        admit: Callable[[], Route],
+        release: Callable[[], None],
+    ) -> None:
+        """`sql` answers the statements that stay on the node. `admit` takes a slot among the node's connections to the
+        source and returns the route, or raises `CallError`. `release` frees the slot.
+        """
         self._sql = sql
         self._channel = channel
-        self._services = services
-        self._grammar = Grammar.of(services.view.version, mariadb=services.view.mariadb)
+        self._reader = reader
+        self._admit = admit
+        self._release_slot = release
+        self._grammar = Grammar.of(sql.view.version, mariadb=sql.view.mariadb)
         self._attributes = False
         self._upstream: RelayConnection | None = None
         self._node_values: NodeValues
@@ -130,7 +130,7 @@ class PassThrough:
             at_login = UTF8MB4_GENERAL_CI
         login = ClientLogin(account.user, account.password, flags, at_login)
         try:
-            self._upstream = upstream = self._log_in(self._services.admit(), login)
+            self._upstream = upstream = self._log_in(self._admit(), login)
         except (CallError, UnavailableError, MySQLError, ServerError, ReadsBinlogError) as problem:
             self._offline_reason, self._denied = str(problem), isinstance(problem, ReadsBinlogError)
             self._release()
@@ -138,7 +138,7 @@ class PassThrough:
             logger.warning("connection %d of %s cannot query the source: %s", info.connection_id, info.user, problem)
             return
         self._has_slot = True
-        self._node_values = NodeValues(self._sql, upstream, self._services.reader, self._grammar)
+        self._node_values = NodeValues(self._sql, upstream, self._reader, self._grammar)
         self._settings = SessionSettings(self._sql, upstream)
         with self._fatal_on_source_error():
             self._settings.start(None if at_login == collation else collation)
@@ -193,7 +193,7 @@ class PassThrough:
 
     def _release(self) -> None:
         self._has_slot = False
-        self._services.release()
+        self._release_slot()
 
     def handle(self, payload: bytes) -> bool:
         """Answer a command and return True, or return False if the caller must execute it on the node."""
@@ -332,7 +332,7 @@ class PassThrough:
 
 def _fatal_error(text: str) -> MalformedError:
     """Return an error that ends the connection. Its SQLSTATE makes pools discard it, and tools reconnect."""
-    return MalformedError(ErrorCode.SERVER_SHUTDOWN, sqlstate_of(ErrorCode.SERVER_SHUTDOWN), text)
+    return fatal_error(ErrorCode.SERVER_SHUTDOWN, text)
 
 
 def _not_preparable_error() -> MySQLError:

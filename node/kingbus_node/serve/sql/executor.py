@@ -52,7 +52,7 @@ from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.store.source_variables import VariableValue
 from kingbus_node.wire import limits
 from kingbus_node.wire.capabilities import ServerStatus
-from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
+from kingbus_node.wire.errors import ErrorCode, MySQLError, error, fatal_error
 from kingbus_node.wire.resultset import Ok, ResultSet
 
 SqlResult = Ok | ResultSet
@@ -118,7 +118,7 @@ class SqlSession(SessionState):
                 raise interrupted_error()
             code = ErrorCode.CONNECTION_KILLED if self.view.mariadb else ErrorCode.QUERY_INTERRUPTED
             text = "Connection was killed" if self.view.mariadb else INTERRUPTED
-            raise MalformedError(code, sqlstate_of(code), text)
+            raise fatal_error(code, text)
         owner = None if Privilege.CONNECTION_ADMIN in self.info.privileges else self.info.user
         match self.node.kill(connection_id, owner, query_only=query_only):
             case KillOutcome.DENIED:

@@ -1,16 +1,17 @@
-"""The implementation of `ServerView` on a `LogReader`."""
+"""The state of the log as SQL statements and the handshake report it."""
 
 from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.binlog.filtering.transactions import Options, Rewriter, rewriter_for
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.sql.logevents import position_at, read_events
 from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.store.catalogue import FileInfo
@@ -18,7 +19,6 @@ from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreE
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.source_variables import SourceVariables, ignores_case, stored_variables
-from kingbus_node.wire.compression import ALL_ALGORITHMS
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 CLUSTERS = "kingbus_clusters"
@@ -32,30 +32,18 @@ def cluster_chain(metadata: Metadata) -> str:
 
 
 class LogView:
-    """The `ServerView` of a node's log. If `version` is "auto", it advertises the source's version.
-    `started` is the ``time.monotonic()`` value from which uptime counts.
-    """
+    """The server that a node presents to its clients. All values are current. Thread-safe."""
 
-    def __init__(
-        self,
-        reader: LogReader,
-        *,
-        server_id: int,
-        port: int,
-        version: str,
-        tls_required: bool,
-        compression_algorithms: Sequence[str] = ALL_ALGORITHMS,
-        max_connections: int = 1000,
-        started: float,
-    ) -> None:
+    def __init__(self, reader: LogReader, options: ServeOptions, *, port: int, started: float) -> None:
+        """`port` is the one that was bound. `started` is the ``time.monotonic()`` value from which uptime counts."""
         self._reader = reader
-        self._version = version
-        self.server_id = server_id
+        self._version = options.version
+        self.server_id = options.server_id
         self.port = port
         self.hostname = socket.gethostname()
-        self.tls_required = tls_required
-        self.compression_algorithms = compression_algorithms
-        self.max_connections = max_connections
+        self.tls_required = options.tls_require
+        self.compression_algorithms = options.compression_algorithms
+        self.max_connections = options.max_connections
         self._started = started
 
     def unready_reason(self) -> str | None:
@@ -73,20 +61,24 @@ class LogView:
 
     @property
     def version(self) -> str:
+        """The configured version or, for "auto", the source's, without prefixes."""
         if self._version != "auto":
             return self._version
         return self._reader.metadata().source.version or _UNKNOWN_VERSION[self.mariadb]
 
     @property
     def server_uuid(self) -> str:
+        """The cluster's own (MySQL only)."""
         return self._reader.metadata().cluster_uuid
 
     @property
     def checksum(self) -> str:
+        """@@binlog_checksum: CRC32 or NONE."""
         return self._reader.metadata().source.checksum.upper() or "CRC32"
 
     @property
     def row_metadata(self) -> str:
+        """The source's @@binlog_row_metadata, which decides whether events have column names."""
         return self._reader.metadata().source.row_metadata or ("NO_LOG" if self.mariadb else "MINIMAL")
 
     @property
@@ -95,33 +87,41 @@ class LogView:
 
     @property
     def source_variables(self) -> SourceVariables | None:
+        """None until the log has them."""
         return stored_variables(self._reader.metadata())
 
     @property
     def clusters(self) -> str:
+        """The `cluster_chain`. A cluster that finds its own id there refuses to replicate from this node."""
         return cluster_chain(self._reader.metadata())
 
     def uptime(self) -> int:
         return int(time.monotonic() - self._started)
 
     def executed(self) -> str:
+        """Return the executed GTIDs: a GTID set for MySQL, a GTID position for MariaDB."""
         return _as_variable(self._reader.state().executed)
 
     def binlog_state(self) -> str:
+        """Return MariaDB's @@gtid_binlog_state."""
         executed = self._reader.state().executed
         return "" if executed is None else executed.to_json()
 
     def purged(self) -> str:
+        """Return MySQL's @@gtid_purged."""
         return _as_variable(self._reader.purged())
 
     def log_files(self) -> Iterator[LogFile]:
+        """Return the retained binlog files, oldest first."""
         return (LogFile(file.name, file.end_pos) for file in self._reader.files())
 
     def current_file(self) -> LogFile | None:
+        """Return the newest binlog file, up to its committed end."""
         file = self._reader.current_file()
         return None if file is None else LogFile(file.name, file.end_pos)
 
     def gtid_position_at(self, file: str, position: int) -> str | None:
+        """Return MariaDB's BINLOG_GTID_POS for a file and position, or None (NULL) if there is no such position."""
         info = self._reader.file_by_name(file)
         if info is None:
             return None
@@ -131,6 +131,7 @@ class LogView:
             return None
 
     def events(self, file: str | None, position: int, tables: TableFilter | None = None) -> Iterator[LogEvent]:
+        """Return the rows of SHOW BINLOG EVENTS from `position` of `file` (None for the oldest file)."""
         position = max(position, 4)
         info = self._reader.oldest_file() if file is None else self._reader.file_by_name(file)
         if info is None:

@@ -11,11 +11,12 @@ from typing import Final, TypeVar
 
 from kingbus_node.serve.connection_info import ConnectionInfo, UserValue
 from kingbus_node.serve.sql.datetimes import time_zone
+from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.serve.sql.modes import sql_mode_flags
 from kingbus_node.serve.sql.privileges import check
 from kingbus_node.serve.sql.statements import to_bytes
 from kingbus_node.serve.sql.variables import SystemVariables, format_value
-from kingbus_node.serve.sql.view import NodeServices, ServerView
+from kingbus_node.serve.sql.view import NodeServices
 from kingbus_node.wire import limits
 from kingbus_node.wire.capabilities import ServerStatus
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -37,7 +38,7 @@ class Diagnostic:
 class SessionState:
     """The state that a connection's statements read and change. Used by its thread only."""
 
-    def __init__(self, info: ConnectionInfo, view: ServerView, node: NodeServices) -> None:
+    def __init__(self, info: ConnectionInfo, view: LogView, node: NodeServices) -> None:
         self.info = info
         self.view = view
         self.node = node

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from kingbus_node.serve.sql.view import ServerView
+from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.store.source_variables import VariableValue
 
 MAX_NET_TIMEOUT: Final = 86400
@@ -36,7 +36,7 @@ class Availability(Enum):
     AS_SOURCE = auto()  # the variable exists on a node if the source has it
 
 
-Getter = Callable[[ServerView], VariableValue]
+Getter = Callable[[LogView], VariableValue]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Variable:
     minimum: int = 0
     maximum: int = (1 << 64) - 1
 
-    def read(self, view: ServerView) -> VariableValue:
+    def read(self, view: LogView) -> VariableValue:
         """Return the current global value, or the value in a new session."""
         return self.value(view) if callable(self.value) else self.value
 
@@ -89,7 +89,7 @@ OWN: Final = (
     _g("report_host", None),
     _g("report_port", lambda view: view.port, Availability.AS_SOURCE),
     _g("protocol_version", 10),
-    # Kingbus only: see `view.ServerView.clusters`.
+    # Kingbus only: see `LogView.clusters`.
     _g("kingbus_clusters", lambda view: view.clusters),
     # Role
     _g("log_bin", True),

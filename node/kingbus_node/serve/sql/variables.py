@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus_node.serve.connection_info import ConnectionInfo
+from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.serve.sql.privileges import access_denied
 from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN, Availability, Scope, Variable
-from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.store.source_variables import SourceVariables, VariableValue
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -62,7 +62,7 @@ class Changes:
 class SystemVariables:
     """The variables as one session sees them: the server's, and what the session has SET."""
 
-    def __init__(self, view: ServerView, info: ConnectionInfo) -> None:
+    def __init__(self, view: LogView, info: ConnectionInfo) -> None:
         self._view = view
         self._info = info
         self._assigned: dict[str, VariableValue] = {}

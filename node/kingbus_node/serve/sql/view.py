@@ -1,14 +1,11 @@
-"""The interfaces through which SQL statements read the state of the log and the node."""
+"""The rows that SQL statements report about the log and the node, and their access to the rest of the node."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple, Protocol
-
-from kingbus_node.binlog.filtering.tables import TableFilter
-from kingbus_node.store.source_variables import SourceVariables
 
 
 class LogFile(NamedTuple):
@@ -76,75 +73,6 @@ class PurgeOutcome:
     purged: int  # the number of files purged
     held: int  # the number of files kept only because they are being read
     readers: int = field(default=0, compare=False)  # the number of their readers, as far as known
-
-
-class ServerView(Protocol):
-    """The server that a node presents to its clients. All values are current. Thread-safe.
-
-    version: the source's version, without prefixes.
-    server_uuid: the cluster's own (MySQL only).
-    server_id: the node's, from its configuration.
-    checksum: @@binlog_checksum, CRC32 or NONE.
-    row_metadata: the source's @@binlog_row_metadata, which decides whether events have column names.
-    gtid_mode: the source's.
-    source_variables: None until the log has them.
-    compression_algorithms: @@protocol_compression_algorithms.
-    clusters: the comma-separated ids of the Kingbus clusters that the data has passed through, this one first. A
-    cluster that finds its own id there refuses to replicate from this node.
-    """
-
-    @property
-    def mariadb(self) -> bool: ...
-    @property
-    def version(self) -> str: ...
-    @property
-    def server_uuid(self) -> str: ...
-    @property
-    def server_id(self) -> int: ...
-    @property
-    def port(self) -> int: ...
-    @property
-    def hostname(self) -> str: ...
-    @property
-    def checksum(self) -> str: ...
-    @property
-    def row_metadata(self) -> str: ...
-    @property
-    def gtid_mode(self) -> str: ...
-    @property
-    def source_variables(self) -> SourceVariables | None: ...
-    @property
-    def clusters(self) -> str: ...
-    @property
-    def tls_required(self) -> bool: ...
-    @property
-    def max_connections(self) -> int: ...
-    @property
-    def compression_algorithms(self) -> Sequence[str]: ...
-
-    def uptime(self) -> int:
-        """Return the seconds since the node began serving."""
-
-    def executed(self) -> str:
-        """Return the executed GTIDs: a GTID set for MySQL, a GTID position for MariaDB."""
-
-    def binlog_state(self) -> str:
-        """Return MariaDB's @@gtid_binlog_state."""
-
-    def purged(self) -> str:
-        """Return MySQL's @@gtid_purged."""
-
-    def log_files(self) -> Iterable[LogFile]:
-        """Return the retained binlog files, oldest first."""
-
-    def current_file(self) -> LogFile | None:
-        """Return the newest binlog file, up to its committed end."""
-
-    def gtid_position_at(self, file: str, position: int) -> str | None:
-        """Return MariaDB's BINLOG_GTID_POS for a file and position, or None (NULL) if there is no such position."""
-
-    def events(self, file: str | None, position: int, tables: TableFilter | None = None) -> Iterable[LogEvent]:
-        """Return the rows of SHOW BINLOG EVENTS from `position` of `file` (None for the oldest file)."""
 
 
 class KillOutcome(StrEnum):
