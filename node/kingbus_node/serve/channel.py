@@ -59,7 +59,7 @@ class ClientChannel:
         self._send_attempts = 1  # how many timeouts in a row end a send
         self._send_interrupted = False
         self._deadline: float | None = None
-        self._compression: Compression | None = None
+        self.compression: Compression | None = None  # set after the OK packet that ends the login
         self._inflated = memoryview(b"")  # the unread part of the last decompressed packet
         self._partial_write = False  # a send failed midway; the peer would take any further data for its remainder
         self._unsent = b""  # left over by `send_nowait`, already compressed
@@ -106,11 +106,6 @@ class ClientChannel:
         """Switch between the channel's timeout and the non-blocking mode that `send_nowait` needs."""
         self._socket.settimeout(self._timeout if blocking else 0)
 
-    @property
-    def compression(self) -> Compression | None:
-        """The state of the compressed protocol; None without it."""
-        return self._compression
-
     def set_deadline(self, seconds: float | None) -> None:
         """Limit the total time of all further calls, as for a login. None removes the limit."""
         self._deadline = None if seconds is None else time.monotonic() + seconds
@@ -147,8 +142,8 @@ class ClientChannel:
             raise DisconnectedError("an earlier write to the client was incomplete")
         self._apply_deadline()
         self._partial_write = True
-        if self._compression is not None:
-            buffers = self._compression.deflate(buffers)
+        if self.compression is not None:
+            buffers = self.compression.deflate(buffers)
         if self._unsent:
             buffers, self._unsent = [self._unsent, *buffers], b""
         try:
@@ -167,8 +162,8 @@ class ClientChannel:
 
         If not, the rest is kept, and the next call must be `flush` or `send`, which also raise any socket error.
         """
-        if self._compression is not None:
-            data = b"".join(self._compression.deflate((data,)))
+        if self.compression is not None:
+            data = b"".join(self.compression.deflate((data,)))
         if self._tls is None:
             sent = send_holding_gil(self._socket.fileno(), bytes(data))
         else:
@@ -284,7 +279,7 @@ class ClientChannel:
         try:
             while True:
                 payload = assembler.feed(self._recv(min(assembler.wanted, _CHUNK)))
-                compressed = 0 if self._compression is None else self._compression.buffered
+                compressed = 0 if self.compression is None else self.compression.buffered
                 self._on_buffered(assembler.buffered + len(self._inflated) + compressed)
                 if payload is not None:
                     return payload
@@ -293,10 +288,10 @@ class ClientChannel:
 
     def _recv(self, size: int) -> bytes:
         """Receive between 1 and `size` bytes."""
-        if self._compression is None:
+        if self.compression is None:
             return self._recv_plain(size)
         while not self._inflated:
-            chunk = self._compression.inflate() or self._compression.inflate(self._recv_plain(_CHUNK))
+            chunk = self.compression.inflate() or self.compression.inflate(self._recv_plain(_CHUNK))
             self._inflated = memoryview(chunk)
         data, self._inflated = self._inflated[:size], self._inflated[size:]
         if not self._inflated:
@@ -323,13 +318,13 @@ class ClientChannel:
                 data = self._socket.recv(_CHUNK)
                 if not data:
                     raise DisconnectedError("the client closed the connection")
-                if self._compression is None:
+                if self.compression is None:
                     yield data
                     continue
-                chunk = self._compression.inflate_during_dump(data)
+                chunk = self.compression.inflate_during_dump(data)
                 while chunk:
                     yield chunk
-                    chunk = self._compression.inflate_during_dump()
+                    chunk = self.compression.inflate_during_dump()
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
             return
         except (OSError, ValueError) as exc:
@@ -366,13 +361,9 @@ class ClientChannel:
             raise DisconnectedError(f"TLS handshake failed: {exc}") from exc
         self._partial_write = False
 
-    def start_compression(self, compression: Compression) -> None:
-        """Switch to the compressed protocol, after the OK packet that ends the login."""
-        self._compression = compression
-
     def reset_compressed_sequence(self) -> None:
-        if self._compression is not None:
-            self._compression.sequence = 0
+        if self.compression is not None:
+            self.compression.sequence = 0
 
     def abort(self) -> None:
         """Abort the connection from any thread. The thread that uses the channel gets `DisconnectedError`."""

@@ -32,21 +32,17 @@ class MemoryBudget:
 
     def __init__(self, limit: int = limits.PROCESS_MEMORY) -> None:
         self._limit = limit
-        self._used = 0
+        self.used = 0
         self._lock = threading.Lock()
-
-    @property
-    def used(self) -> int:
-        return self._used
 
     def change(self, before: int, after: int) -> None:
         """Change a connection's usage from `before` to `after` bytes. Growth beyond the limit raises MalformedError."""
         with self._lock:
-            used = self._used - before + after
+            used = self.used - before + after
             if after > before and used > self._limit:
                 text = f"Too many connections: the {self._limit >> 20} MiB memory limit of a serve process is reached"
                 raise fatal_error(ErrorCode.CON_COUNT, text)
-            self._used = used
+            self.used = used
 
 
 class ConnectionMemory:

@@ -272,7 +272,7 @@ class ClientSession:
         )
         self._channel.send_packet(ok_packet(status=self._status, info=proof))
         if compression is not None:
-            self._channel.start_compression(compression)
+            self._channel.compression = compression
             self._limit_compressed_frames()
 
     def _new_greeting(self, offered: Capability, plugin: Plugin) -> ServerGreeting:
@@ -549,7 +549,7 @@ class ClientSession:
 
     def _send_result(self, result: SqlResult) -> None:
         if isinstance(result, Ok):
-            self._channel.send_packet(ok_packet(status=self._status, warnings=result.warnings, info=result.info))
+            self._channel.send_packet(ok_packet(status=self._status, warnings=result.warnings))
             return
         collation = self._collation or self._greeting.charset
         packets = result_set_packets(result, self._capabilities, charset=collation, status=self._status)

@@ -229,6 +229,7 @@ class Login:
     secure: the connection uses TLS.
     public_key: in PEM, for full authentication without TLS.
     decrypt: decrypts RSA-OAEP (SHA-1) with the matching private key; returns None on failure.
+    full_auth_requested: that alone can tell a client that its password guess was wrong.
     using_password: the client has sent a non-empty password or response.
     matched: the account, or that one of its `further` ones whose password the client has sent.
     """
@@ -250,15 +251,10 @@ class Login:
         self._public_key = public_key
         self._decrypt = decrypt
         self._plugin = greeting_plugin
-        self._full_auth = False
+        self.full_auth_requested = False
         self._key_sent = False
         self.using_password = False
         self.matched = account
-
-    @property
-    def full_auth_requested(self) -> bool:
-        """Whether full authentication was requested. That alone can tell a client that its password guess was wrong."""
-        return self._full_auth
 
     def certificate_proof(self, fingerprint: bytes) -> bytes:
         """Return the OK packet's text that makes a MariaDB client trust the certificate with this fingerprint."""
@@ -287,7 +283,7 @@ class Login:
         return self._check_response(data)
 
     def proceed(self, data: bytes) -> Step:
-        if self._full_auth:
+        if self.full_auth_requested:
             return self._check_full_auth(data)
         return self._check_response(data)
 
@@ -302,7 +298,7 @@ class Login:
             )
         if self._match(lambda one: one.sha2 is not None and check_sha2(one.sha2, scramble, data)):
             return Step(Outcome.ACCEPTED, (more_data(bytes((FAST_AUTH_OK,))),))
-        self._full_auth = True
+        self.full_auth_requested = True
         return Step(Outcome.CONTINUE, (more_data(bytes((FULL_AUTH,))),))
 
     def _check_full_auth(self, data: bytes) -> Step:

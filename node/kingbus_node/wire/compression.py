@@ -57,15 +57,13 @@ class Compression:
 
     __slots__ = ("_data", "algorithm", "level", "limit", "sequence")
 
-    def __init__(
-        self, algorithm: Algorithm = Algorithm.ZLIB, level: int = ZSTD_LEVEL, *, limit: int = _MAX_FRAME
-    ) -> None:
+    def __init__(self, algorithm: Algorithm = Algorithm.ZLIB, level: int = ZSTD_LEVEL) -> None:
         if level not in ZSTD_LEVELS:
             raise ValueError(f"expected a level of {ZSTD_LEVELS[0]} to {ZSTD_LEVELS[-1]}, found {level}")
         self.sequence = 0
         self.algorithm = algorithm
         self.level = level if algorithm is Algorithm.ZSTD else _ZLIB_LEVEL
-        self.limit = limit
+        self.limit = _MAX_FRAME
         self._data = bytearray()
 
     @property

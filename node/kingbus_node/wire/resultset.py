@@ -104,7 +104,6 @@ class Ok:
     """The outcome of a statement that returns no rows."""
 
     warnings: int = 0
-    info: bytes = b""
 
 
 def ok_packet(
@@ -114,9 +113,9 @@ def ok_packet(
     return (b"\xfe" if eof else b"\x00") + b"\0\0" + struct.pack("<HH", status, warnings) + info
 
 
-def eof_packet(*, status: int = ServerStatus.AUTOCOMMIT, warnings: int = 0) -> bytes:
+def eof_packet(*, status: int = ServerStatus.AUTOCOMMIT) -> bytes:
     """Build the EOF packet that is used without DEPRECATE_EOF, and at the end of every dump."""
-    return b"\xfe" + struct.pack("<HH", warnings, status)
+    return b"\xfe" + struct.pack("<HH", 0, status)  # no warnings
 
 
 def err_packet(error: MySQLError, *, sqlstate: bool = True) -> bytes:
@@ -133,7 +132,7 @@ def row_packet(values: Sequence[Value]) -> bytes:
 
 
 def result_set_packets(
-    result: ResultSet, agreed: Capability, *, charset: int, status: int = ServerStatus.AUTOCOMMIT, warnings: int = 0
+    result: ResultSet, agreed: Capability, *, charset: int, status: int = ServerStatus.AUTOCOMMIT
 ) -> Iterator[bytes]:
     """Yield the payloads of a result set. `charset` is the connection's collation id, for text columns."""
     deprecate_eof = bool(agreed & Capability.DEPRECATE_EOF)
@@ -141,10 +140,10 @@ def result_set_packets(
     for column in result.columns:
         yield column.encode(charset)
     if not deprecate_eof:
-        yield eof_packet(status=status, warnings=warnings)
+        yield eof_packet(status=status)
     for row in result.rows:
         yield row_packet(row)
     if deprecate_eof:
-        yield ok_packet(status=status, warnings=warnings, eof=True)
+        yield ok_packet(status=status, eof=True)
     else:
-        yield eof_packet(status=status, warnings=warnings)
+        yield eof_packet(status=status)

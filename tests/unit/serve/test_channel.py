@@ -136,7 +136,7 @@ def test_reading_a_packet_does_not_copy_the_decompressed_buffer() -> None:
     body = zlib.compress(packets)
     piece = len(body).to_bytes(3, "little") + b"\0" + len(packets).to_bytes(3, "little") + body
     with connected() as (channel, peer):
-        channel.start_compression(Compression(Algorithm.ZLIB))
+        channel.compression = Compression(Algorithm.ZLIB)
         peer.sendall(piece)
         assert channel.recv_packet(100, new_command=True) == b"\x0e"
         tracemalloc.start()
@@ -334,7 +334,7 @@ def test_short_write_of_send_nowait_is_finished_by_send_rest(
             reader = stack.enter_context(client_context().wrap_socket(peer))
             handshake.join(10)
         if compress:
-            channel.start_compression(Compression())
+            channel.compression = Compression()
         channel._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
         channel.set_blocking(False)
         blocks = [os.urandom(50_000)]

@@ -31,6 +31,8 @@ it takes the server to be older than 8.3.
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import numpy as np
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
@@ -159,9 +161,8 @@ def unavailable_gtids(reader: LogReader) -> GtidSet:
 
 def first_gtid(reader: LogReader, file: FileInfo) -> GtidSet:
     """Return a set with the first GTID of a file, or an empty set if it has none yet."""
-    cursor = reader.cursor(file.start_index)
     checksum = False
-    try:
+    with closing(reader.cursor(file.start_index)) as cursor:
         while (block := cursor.read(_BLOCK)) is not None and block.file_id == file.id:
             view = BlockView.of(block)
             if block.starts_file:
@@ -169,6 +170,4 @@ def first_gtid(reader: LogReader, file: FileInfo) -> GtidSet:
             rows = np.flatnonzero((view.types == EventType.GTID) | (view.types == EventType.GTID_TAGGED))
             if len(rows):
                 return view.mysql_groups(rows[:1], checksum).gtids()
-    finally:
-        cursor.close()
     return GtidSet()

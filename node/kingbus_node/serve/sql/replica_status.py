@@ -111,7 +111,7 @@ _MAY_BE_NULL: Final = frozenset(("lag_seconds", "unknown"))
 
 
 def _legacy_name(name: str) -> str:
-    return name.replace("Source", "Master").replace("Replica_", "Slave_").replace("source_public", "master_public")
+    return name.replace("Source", "Master").replace("Replica_", "Slave_")
 
 
 # The columns that MariaDB's SHOW ALL SLAVES STATUS adds at the start and at the end.
