@@ -1,4 +1,4 @@
-"""The names of the objects and accounts with which a managed service runs its servers. This module is pure.
+"""The names of the objects and accounts with which a provider runs its servers. This module is pure.
 
 Nothing but their names tells them from the server's own. The names are from the providers' documentation, and from the
 filters that the providers' own read replicas have.

@@ -1,4 +1,4 @@
-"""The record in a copy of a managed service's server: what it lacks, and which of the provider's tables it cannot
+"""The record in a copy of a provider's server: what it lacks, and which of the provider's tables it cannot
 replicate. The dump itself writes it, as a system table, so it stays with the data through backups and further copies.
 """
 

@@ -13,7 +13,7 @@ from kingbus_node.dbserver.queries import Queries
 
 
 class Provider(StrEnum):
-    """A managed service, by its name in messages. It chooses words: what can be done follows from the privileges."""
+    """A provider, by its name in messages. It chooses words: what can be done follows from the privileges."""
 
     RDS = "Amazon RDS"
     AURORA = "Amazon Aurora"
@@ -32,7 +32,7 @@ _RDS_DIRECTORY: Final = "/rdsdbbin/"  # Aurora has it too
 @dataclass(frozen=True, slots=True)
 class Management:
     """The rights of an account over a server. A provider gives them to no customer. `provider` is None for a server
-    that is not recognized as a managed service, which it may still be.
+    that is not recognized as a provider's, which it may still be.
     """
 
     may_change_settings: bool
@@ -60,7 +60,7 @@ def may_change_settings(grants: Grants, dialect: Dialect) -> bool:
 
 
 def read_provider(server: Queries) -> Provider | None:
-    """Return the managed service that runs the server, if it is a known one. This needs no privilege."""
+    """Return the provider that runs the server, if it is a known one. This needs no privilege."""
     variables = read_variables(server, (*_OWN_VARIABLES, "basedir"))
     known = next((provider for name, provider in _OWN_VARIABLES.items() if name in variables), None)
     return known or (Provider.RDS if _RDS_DIRECTORY in variables.get("basedir", "") else None)

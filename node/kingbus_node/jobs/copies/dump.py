@@ -5,7 +5,7 @@
 3. One of them is read for the dump, and the other for the fingerprints, at the same time.
 4. At the end, nothing outside the snapshot may have changed. Locking all that for hours would stall the server.
 
-Managed services refuse the global read lock of step 1. Then the snapshots count only if the position has stood still
+Providers refuse the global read lock of step 1. Then the snapshots count only if the position has stood still
 while they were taken, with no commit under way. A stopped replica does that by itself; on a source, table locks help.
 """
 

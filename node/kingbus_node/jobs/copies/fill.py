@@ -195,7 +195,7 @@ def _load(
         load_dump(session, client, histograms.collect(dump.chunks()), dump.taken, tick, connections)
         if own is not None:
             report.kept_extensions = register_again(session, own.extensions)
-            # A managed service's accounts that may change settings and replication are all the provider's.
+            # On a provider's server, the accounts that may change settings and replication are all its own.
             administrator = None if ManagedCopy.read(session) is None else own.login
             report.kept_accounts = list(map(str, put_back_accounts(session, own.accounts, administrator)))
         histograms.build(session)

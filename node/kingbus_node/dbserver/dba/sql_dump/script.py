@@ -58,7 +58,7 @@ class DumpScript:
 
     def __init__(self, session: DumpSession, connect: Callable[[], DumpSession], managed: ManagedCopy | None) -> None:
         """List the tables and views. `connect` opens another session on the same server. `managed`: the record so far,
-        if the server is known to be a managed service's. The provider's objects show that too.
+        if the server is known to be a provider's. The provider's objects show that too.
         """
         self._session, self._managed = session, managed
         self.row_counts: dict[tuple[str, str], int] = {}

@@ -1,7 +1,7 @@
 """Change rows on the source so that it logs them like any others: whole, with its own server_id and the present time.
 
 Row events in BINLOG statements are exact, and run no triggers. The server does not pass them on, but logs what they do.
-An account that may not run them, as on a managed service, uses SQL instead, in tables without triggers.
+An account that may not run them, as on a provider's server, uses SQL instead, in tables without triggers.
 """
 
 from __future__ import annotations
