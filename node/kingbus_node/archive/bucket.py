@@ -80,7 +80,7 @@ class Bucket:
         Raises BucketError, OSError.
         """
         if self._directory is not None:
-            return _create_file(self._directory / name, data)
+            return _create_file(self._directory, name, data)
         try:
             obstore.put(self._store, name, data, mode="create", use_multipart=False)
         except (AlreadyExistsError, PreconditionError):
@@ -207,11 +207,14 @@ def _files(directory: Path, prefix: str) -> Iterator[tuple[str, float]]:
                     yield item.name, item.stat().st_mtime
 
 
-def _create_file(path: Path, data: bytes) -> bool:
+def _create_file(archive: Path, name: str, data: bytes) -> bool:
     """Create a file that appears only once it is durable, because a node that sees it may delete its own copy."""
+    path = archive / name
     path.parent.mkdir(exist_ok=True)
     try:
         with whole_file(path, 0o666, replace=False) as file:
+            if os.geteuid() == 0 and (owner := archive.stat()).st_uid != 0:
+                _hand_over(file.fileno(), path.parent, owner)
             file.write(data)
     except FileExistsError:
         return False
@@ -219,3 +222,11 @@ def _create_file(path: Path, data: bytes) -> bool:
         fsync_directory(path.parent)
         fsync_directory(path.parent.parent)
     return True
+
+
+def _hand_over(file: int, directory: Path, owner: os.stat_result) -> None:
+    """Give what root creates to the archive's owner alone: the nodes must read it, and a backup has the accounts."""
+    with suppress(PermissionError):  # NFS may map root to another user
+        os.chown(directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        os.fchown(file, owner.st_uid, owner.st_gid)
+        os.fchmod(file, 0o600)
