@@ -42,7 +42,7 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
     `latest`, a named archive must not be superseded either. Raises RestoreError or BucketError.
     """
     if settings.url is None:
-        raise RestoreError("archive.url is not set in this configuration")
+        raise RestoreError("archive.url is not set in this configuration: see docs/tasks/set-up-the-archive.md")
     bucket, keys = PatientBucket(settings), Keys.read(settings.encryption.key_file)
     found: dict[str, _Archive] = {}
     cold: dict[str, ColdObjectError] = {}

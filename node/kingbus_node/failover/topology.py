@@ -118,7 +118,7 @@ class Topology:
         if endpoint not in servers:
             names = ", ".join(map(str, servers))
             raise CommandRejected(
-                f"{endpoint} is not one of the managed servers ({names}): add it to source.failover.candidates",
+                f"{endpoint} is not one of the managed servers ({names}): add it with `kingbus candidates add`",
                 Rejection.NOT_FOUND,
             )
         return endpoint

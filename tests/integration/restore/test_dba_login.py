@@ -96,7 +96,7 @@ def test_root_that_logs_in_only_by_socket_gets_a_remedy_that_works(pool: Pool, t
     printed = run(
         *KINGBUS, "source", "prepare", str(address), "--defaults-file", file, cwd=tmp_path, check=False
     ).stderr
-    remedy = re.search(r"own: (.*;) On .* put (\S+) and (\S+) in the (\S+) group of (.*)", printed)
+    remedy = re.search(r"\n(SET .*;)\nThen put (\S+) and (\S+) in the (\S+) group of (.*)", printed)
     assert remedy, printed
     sql, user, password, group, path = (part.replace("PASSWORD", "chosen-1") for part in remedy.groups())
     by_socket(sql)

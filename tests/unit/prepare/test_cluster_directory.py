@@ -360,3 +360,10 @@ def test_extends_refuses_a_cycle_and_what_is_no_file(tmp_path, value):
     (tmp_path / "loop").symlink_to("loop")
     with pytest.raises(ConfigError, match=r"extends|cannot read"):
         load(tmp_path / "kingbus.yaml", {})
+
+
+def test_check_says_whose_settings_it_prints_if_hosts_differ(cluster):
+    assert "these are the settings" not in check(cluster).stderr
+    result = check(run(cluster, "sed -i s/1d/3d/ a/kingbus.yaml"))
+    assert json.loads(result.stdout)["settings"]["storage"]["scrub"] == "1d"
+    assert "these are the settings of b. Some differ on a" in result.stderr

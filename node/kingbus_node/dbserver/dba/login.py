@@ -170,7 +170,8 @@ class Login:
         return (
             ". Kingbus logs in over TCP, but on Debian and Ubuntu root can log in only by socket. To create an "
             "administrator, start `sudo mysql` or `sudo mariadb` on the server, and run this with a PASSWORD of your "
-            f"own: {_CREATE_ADMINISTRATOR} On the source, leave out the SET, so that its replicas get the account too. "
+            "own. On the source, leave out the SET, so that its replicas get the account too.\n"
+            f"{_CREATE_ADMINISTRATOR}\n"
             f"Then put user=dba and password=PASSWORD in the [client] group of {self.file}"
         )
 

@@ -82,9 +82,10 @@ def check_directory(files: ClusterFiles, warn: Callable[[str], object]) -> Findi
     if not files.hosts:
         return check_node_file(files.directory / CONFIGURATION, warn)
     files.refuse_conflicts()
-    findings = [
-        _check_host(files, host, warn) for host in sorted(files.hosts, key=lambda one: len(files.overrides(one)))
-    ]
+    hosts = sorted(files.hosts, key=lambda one: len(files.overrides(one)))
+    findings = [_check_host(files, host, warn) for host in hosts]
+    if others := [host for host in hosts[1:] if files.overrides(host)]:
+        warn(f"these are the settings of {hosts[0]}. Some differ on {', '.join(others)}")
     return findings[0]
 
 

@@ -21,6 +21,7 @@ from kingbus_node.jobs.copies.attach import replicates_from
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 _CATCH_UP_WAIT: Final = 5.0  # seconds
@@ -42,7 +43,9 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
     reported = {Address(Address.parse(one.host).host, one.report_port) for one in replicas if one.report_port}
     # A candidate's configured address may work where the one that the nodes see does not, as behind NAT or with TLS.
     candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role == "candidate"]
-    for address in dict.fromkeys([*sorted(reported.difference(candidates), key=str), *candidates]):
+    known = {found for candidate in candidates for found in resolve(candidate)}
+    others = [address for address in reported if address not in candidates and known.isdisjoint(resolve(address))]
+    for address in [*sorted(others, key=str), *candidates]:
         # Any user of the cluster can pose as a replica, so a reported address must prove itself to get the password.
         login = context.login if address in candidates else replace(context.login, trusts_server=False)
         try:

@@ -268,7 +268,7 @@ def _with_advice(refusal: CannotUndoError, origins: Sequence[Origin]) -> CannotU
     """Add the command that restores the tables on a spare server, as they were before the transactions."""
     names = list(dict.fromkeys(str(table) for origin in origins for table in origin.transaction.tables))
     tables = names if 0 < len(names) <= _NAMED_TABLES else ["DATABASE.TABLE"]
-    command = ["kingbus", "restore", "--config", "FILE", "--into", "HOST:PORT"]
+    command = ["kingbus", "restore", "--into", "HOST:PORT"]
     command += [word for table in tables for word in ("--table", table)]
     if isinstance(refusal, PurgedTransactionError):
         command += ["--before-gtid", refusal.gtid]
