@@ -73,6 +73,12 @@ class Site:
         assert result.exit_code == 0, result.output
         return json.loads(result.stdout)
 
+    def wait_listed(self, replica: Server) -> None:
+        def ports() -> list[int]:
+            return [one["report_port"] for one in self.node.status()["replicas"]]
+
+        wait_until(lambda: replica.port in ports(), 60, "the node to list the replica")
+
     def chosen(self, login=None) -> tuple[int, str]:
         """Take a backup without --from. Return the port of its server, and the messages."""
         admin = f"--admin=127.0.0.1:{self.node.admin_port}"
@@ -300,6 +306,7 @@ def test_without_from_a_fitting_replica_is_chosen_or_else_the_source(
     replica = module_pool.server(site.release)
     replicate(replica, Upstream(site.node.port))
     wait_caught_up(site.source, replica)
+    site.wait_listed(replica)
     port, messages = site.chosen()
     assert port == replica.port
     assert f"Backing up the replica 127.0.0.1:{port}." in messages
@@ -321,20 +328,21 @@ def test_without_from_a_fitting_replica_is_chosen_or_else_the_source(
 
 @pytest.mark.parametrize("site", [SOURCE[Flavor.MYSQL]], indirect=True)
 def test_replica_that_only_reported_itself_is_not_sent_the_password(site: Site, module_pool: Pool, tmp_path) -> None:
-    site.source.sql("CREATE USER dba IDENTIFIED BY 'secret'", "GRANT ALL ON *.* TO dba")
+    site.source.sql("CREATE USER nightly IDENTIFIED BY 'secret'", "GRANT ALL ON *.* TO nightly")
     replica = module_pool.server(site.release)
     replicate(replica, Upstream(site.node.port))
     wait_caught_up(site.source, replica)
     wait_gtids_archived(site.source, site.node)
+    site.wait_listed(replica)
     login = tmp_path / "dba.cnf"
-    login.write_text("[client]\nuser=dba\npassword=secret\n")
+    login.write_text("[client]\nuser=nightly\npassword=secret\n")
     port, messages = site.chosen(login)
     assert port == site.source.port
     assert f"Skipping 127.0.0.1:{replica.port}: it asks for your password" in messages
     Login.read(login).connect(Address("127.0.0.1", replica.port)).close()  # now a challenge response is enough
     assert site.chosen(login)[0] == replica.port
     replica.kill()
-    site.source.sql("DROP USER dba")
+    site.source.sql("DROP USER nightly")
 
 
 @pytest.mark.parametrize(
