@@ -131,7 +131,8 @@ def test_leader_resumes_ingest_despite_corrupt_file_header(pool: Pool) -> None:
     entries = walk(file, read_header(file, int(path.stem)).data_start, int(path.stem), file.size())
     heads = (one for one in entries if not isinstance(one, str) and one.header.flags & Flag.FILE_START)
     with path.open("r+b") as damaged:
-        damaged.seek(next(heads).end - 3)
+        entry = next(heads)
+        damaged.seek(entry.offset + entry.header.size - 3)
         damaged.write(b"!")
     for row in ensemble.source.sql("SHOW PROCESSLIST"):
         if "Binlog Dump" in text(row[4]):

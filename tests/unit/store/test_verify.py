@@ -101,7 +101,7 @@ def test_eio_on_read_is_reported_as_corruption(whole: Path, monkeypatch: pytest.
     entry = next(
         one for one in entries[1:] if one.header.size > 20_000
     )  # longer than the read-ahead that finds the next entry
-    bad = {"a header's": entry.offset, "a body's": entry.end - 1, "the file's head": 0}[sector]
+    bad = {"a header's": entry.offset, "a body's": entry.offset + entry.header.size - 1, "the file's head": 0}[sector]
 
     def pread(fd: int, size: int, offset: int) -> bytes:
         if os.fstat(fd).st_ino == path.stat().st_ino and offset <= bad < offset + size:
