@@ -10,6 +10,7 @@ import threading
 import time
 from contextlib import closing
 
+import pymysql
 import pytest
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, has_waiting_commit, wait_unprotected_reason
@@ -37,7 +38,14 @@ def test_fenced_source_becomes_read_only_and_stops_events_after_hang(begin, rele
         promote_with_retry(stage, candidate)
     finally:
         os.kill(source.pid, signal.SIGCONT)
-    wait_until(lambda: source.sql("SELECT @@read_only, @@event_scheduler") == [(1, "OFF")], 60, "it to be fenced")
+
+    def is_fenced():
+        try:
+            return source.sql("SELECT @@read_only, @@event_scheduler") == [(1, "OFF")]
+        except (pymysql.MySQLError, OSError):  # fencing kills every session, also this one
+            return False
+
+    wait_until(is_fenced, 60, "it to be fenced")
     if release != MARIADB:  # an administrator repairs it by hand, which Kingbus must not interrupt
         with closing(source.connect()) as administrator:
             administrator.query("SET GLOBAL super_read_only = OFF")
