@@ -1,4 +1,4 @@
-"""What keeps a cluster from being ready for a node's restart, in phrases for users."""
+"""Names the obstacles to a node's restart, in phrases for users."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ DEFINING: Final = ("CREATE", "ALTER", "DROP", "RENAME")
 
 
 class StatementKind(NamedTuple):
-    """What a statement does. Words are in upper case, and '' if the text does not tell them."""
+    """The kind of a statement. Words are in upper case, and '' if the text does not tell them."""
 
     verb: str = ""
     object: str = ""  # of one of the `DEFINING` verbs, such as TABLE or USER

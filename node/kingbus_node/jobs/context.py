@@ -1,4 +1,4 @@
-"""What every job is given besides its request."""
+"""The context that every job gets besides its request."""
 
 from __future__ import annotations
 

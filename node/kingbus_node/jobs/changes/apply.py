@@ -10,7 +10,7 @@ from kingbus_node.jobs.context import JobContext
 
 @dataclass(frozen=True, slots=True)
 class NodeUpdate:
-    """What a node's host got. `host` is None for a node that reads the directory's shared files."""
+    """The delivery to one node. `host` is None for a node that reads the directory's shared files."""
 
     name: str
     host: str | None

@@ -105,7 +105,7 @@ class _Items(Generic[_Value]):
 
 
 class Merge:
-    """What a directory holds once its edits are merged. `configuration` is the shared file, and `reserved` are the
+    """A directory's contents with its edits merged. `configuration` is the shared file, and `reserved` are the
     names beside it that are no shared files. Raises ConfigError and OSError.
     """
 

@@ -1,4 +1,4 @@
-"""What a restore and the verification of a backup share: their directory, their errors, and their patience."""
+"""The working directory, errors and waits that a restore and the verification of a backup share."""
 
 from __future__ import annotations
 
