@@ -46,9 +46,9 @@ class Progress(Observer):
     def show(self, server: Address, statements: Sequence[str]) -> None:
         if server != self._server:
             self._server = server
-            click.echo(f"-- On {output.printable(str(server))}:")
+            click.echo(f"-- On {output.printable(str(server))}:", err=not self.prints_script)
         for statement in statements:
-            click.echo(f"{output.printable(statement, lines=True)};")
+            click.echo(f"{output.printable(statement, lines=True)};", err=not self.prints_script)
 
     def check_interrupt(self, seconds: float = 0.0) -> None:
         if self._signal.wait(seconds):

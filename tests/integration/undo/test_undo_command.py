@@ -270,6 +270,9 @@ def test_dry_run_is_readable(site):
         "UPDATE `d`.`t` SET `n` = 2 WHERE `id` = 2;",
         "COMMIT;",
     ]
+    planned = site.command(*names, "--dry-run", "-o", "json")
+    fields = json.loads(planned.stdout)
+    assert (fields["dry_run"], fields["rows"], "COMMIT;" in planned.stderr) == (True, 2, True)
 
 
 def test_rows_that_only_the_server_rejects_are_conflicts(site):

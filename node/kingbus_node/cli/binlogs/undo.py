@@ -71,22 +71,20 @@ def undo(
 
     It exits with 3 if the binlog cannot give the rows back, and with 4 if later work conflicts with the undo.
     """
-    if job.dry_run and form != "table":
-        raise click.UsageError("--dry-run prints SQL, so it takes no --output")
     patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]
     with needs_node_extra():
         from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
         from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest
     request = UndoRequest(transactions, source, patterns, save_dir, batch_rows, skip_conflicts, accept_cascades)
     started = time.monotonic()
-    with job.running(source or "the source") as context:
+    with job.running(source or "the source", script=form == "table") as context:
         try:
             result = undo_transactions(context, request)
         except TransactionNameError as error:
             raise click.BadParameter(printable(str(error)), param_hint="GTID") from error
         if job.dry_run and result.failure is None and result.is_finished:
             context.observer.note(_summary(result))
-    print_data(_fields(result) | {"seconds": round(time.monotonic() - started, 3)}, form)
+    print_data(_fields(result) | {"seconds": round(time.monotonic() - started, 3), "dry_run": job.dry_run}, form)
     if result.failure is not None:
         has_conflicts = isinstance(result.failure, ConflictsError)
         done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""

@@ -130,6 +130,8 @@ class UndoRun:
             plan.check()
             self._list_conflicts(plan, file)
             session.perform(lambda: self._carry_out(plan, since, file), plan.show)
+            if session.observer.dry_run:
+                result.rows = plan.steps - plan.ledger.count_skipped(range(plan.steps))
 
     def _plan(self, mistake: Mistake) -> UndoPlan:
         session = self._session
