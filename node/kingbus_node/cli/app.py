@@ -98,7 +98,9 @@ def node(path: Path) -> None:
     SIGTERM and SIGINT shut it down gracefully, with exit code 0. A second signal stops it at once.
     """
     with needs_node_extra(), loading_modules():
+        from kingbus_node.jobs.cluster_files.host_copy import follow_shared_files
         from kingbus_node.node import run
+    follow_shared_files(path, lambda text: click.echo(text, err=True))
     sys.exit(run(path))
 
 

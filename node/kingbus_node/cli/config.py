@@ -86,8 +86,9 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
         from kingbus_node.cli.config_tables import parse_table, table_access
         from kingbus_node.config.loader import ConfigError
         from kingbus_node.dbserver.dba.errors import OperationError
-        from kingbus_node.jobs.cluster_files.check import check_directory, check_node_file, warn_if_outdated
+        from kingbus_node.jobs.cluster_files.check import check_directory, check_node_file
         from kingbus_node.jobs.cluster_files.files import ClusterFiles
+        from kingbus_node.jobs.cluster_files.host_copy import missing_edits
     try:
         names = [parse_table(table) for table in tables]
     except ValueError as error:
@@ -97,7 +98,7 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
         if path is None:
             files = check_directory(ClusterFiles(default_directory()), warnings.append)
         else:
-            warn_if_outdated(path, warnings.append)
+            warnings += filter(None, [missing_edits(path)])
             files = check_node_file(path, warnings.append)
     except (ConfigError, OperationError, OSError) as error:
         raise click.ClickException(str(error)) from error

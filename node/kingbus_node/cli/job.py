@@ -51,12 +51,15 @@ class JobOptions:
         from kingbus_node.config.loader import ConfigError
         from kingbus_node.dbserver.dba.errors import OperationError, Reason
         from kingbus_node.dbserver.errors import Disconnected, ServerError
+        from kingbus_node.jobs.cluster_files.host_copy import missing_edits
         from kingbus_node.jobs.cluster_files.location import ClusterDirectory
         from kingbus_node.jobs.context import JobContext
         from kingbus_node.store.errors import StoreError
         from kingbus_node.util import logging_setup
 
         logging_setup.configure("warning", "text")
+        if self.config is not None and (warning := missing_edits(self.config)):
+            click.echo(f"Warning: {printable(warning)}", err=True)
         try:
             with catch_shutdown_signals() as stop_signal:
                 observer = Progress(stop_signal, dry_run=self.dry_run, again=again, script=script)

@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -15,7 +16,9 @@ from support.servers.installed import contents
 
 from kingbus_node.cli import main
 from kingbus_node.config.loader import ConfigError, load, read_document
+from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.cluster_files import host_copy
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 from kingbus_node.serve.users import load_users
 
@@ -84,6 +87,7 @@ def cluster(tmp_path) -> Path:
         for name, content in {**common, "kingbus.yaml": text}.items():
             write_private(tmp_path / "cluster" / host / name, content.encode())
     merge(tmp_path / "cluster")
+    (tmp_path / "cluster/env").touch()
     return tmp_path / "cluster"
 
 
@@ -215,6 +219,56 @@ def test_check_without_a_file_checks_what_each_host_would_get(cluster):
     result = check(run(cluster, "echo '- {usr: x}' >> c/users.yaml"))
     assert (result.exit_code, f"{cluster}/c/users.yaml" in result.stderr) == (1, True)
     assert check(cluster / "missing").exit_code == 2
+
+
+def start_node(monkeypatch, home: Path) -> tuple[Config, set[str]]:
+    """Run `kingbus node` up to where it has read its files, and return its settings and users."""
+    read = []
+
+    def run_node(path):
+        read.append((config := load(path, {}), set(load_users(config.serve.users_file)[0])))
+
+    monkeypatch.setattr("kingbus_node.node.run", run_node)
+    monkeypatch.setattr(host_copy, "_watch", lambda *_: None)
+    assert CliRunner().invoke(main, ["node", "--config", str(home / "kingbus.yaml")]).exit_code == 0
+    return read[0]
+
+
+def test_node_that_starts_from_a_hosts_directory_gets_the_shared_edits(cluster, monkeypatch):
+    run(cluster, "sed -i s/1d/2d/ kingbus.yaml; printf x > cdc; echo '- {user: cdc, password_file: cdc}' >> users.yaml")
+    config, users = start_node(monkeypatch, cluster / "a")
+    assert (config.storage.scrub, users, scrub_days(cluster)) == (2 * 86400, {"repl", "cdc"}, ["2d"] * 4)
+
+
+@pytest.mark.parametrize(
+    ("script", "home"),
+    [
+        ("true", "cluster/a"),
+        ("echo 'no: yaml: here' >> kingbus.yaml", "cluster/a"),
+        ("sed -i s/1d/2d/ kingbus.yaml; sed -i s/1d/3d/ b/kingbus.yaml", "cluster/a"),
+        ("mkdir ../etc; cp -r a ../etc; sed s/1d/2d/ kingbus.yaml > ../etc/kingbus.yaml", "etc/a"),
+    ],
+    ids=["no edit", "invalid", "conflict", "copied elsewhere"],
+)
+def test_node_starts_with_its_own_files_if_it_has_nothing_to_merge(cluster, monkeypatch, script, home):
+    before = contents(run(cluster, script).parent)
+    assert start_node(monkeypatch, cluster.parent / home)[0].storage.scrub == 86400
+    assert contents(cluster.parent) == before
+
+
+def test_running_node_warns_once_of_each_shared_edit(cluster, monkeypatch, caplog):
+    scripts = iter(["true", "sed -i s/1d/2d/ kingbus.yaml", "true", "echo 'no: yaml: here' >> kingbus.yaml"])
+    monkeypatch.setattr(host_copy, "time", SimpleNamespace(sleep=lambda _: run(cluster, next(scripts))))
+    with pytest.raises(StopIteration):
+        host_copy._watch(cluster / "a/kingbus.yaml", cluster)
+    lacking, invalid = caplog.messages
+    assert (f"{cluster}/a lacks edits" in lacking, f"{cluster}/kingbus.yaml" in invalid) == (True, True)
+
+
+@pytest.mark.parametrize("command", [["backup", "list"], ["binlogs", "search", "--table", "shop.orders"]])
+def test_command_warns_of_a_hosts_outdated_configuration(cluster, command):
+    run(cluster, "sed -i s/1d/2d/ kingbus.yaml")
+    assert "lacks edits" in CliRunner().invoke(main, [*command, "--config", str(cluster / "a/kingbus.yaml")]).stderr
 
 
 LINKS = """

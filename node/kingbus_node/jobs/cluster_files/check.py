@@ -25,7 +25,6 @@ from kingbus_node.dbserver.errors import Refused
 from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, Document, write_private
 from kingbus_node.jobs.cluster_files.layout import settings_of
-from kingbus_node.jobs.cluster_files.merge import RECORD
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 from kingbus_node.serve import users
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
@@ -65,14 +64,6 @@ def check_node_file(
     if findings.problems:
         raise ConfigError(str(path), findings.problems)
     return findings
-
-
-def warn_if_outdated(path: Path, warn: Callable[[str], object]) -> None:
-    """Warn if `path` is a host's copy in a cluster's directory, and lacks later edits of the shared files."""
-    home = path.absolute().parent
-    with contextlib.suppress(ConfigError, OSError):  # the files around it are not what is being checked
-        if (home / RECORD).exists() and ClusterFiles(home.parent).outdated(home.name):
-            warn(f"{home} lacks edits of the files in {home.parent}. It gets them with `kingbus config apply`")
 
 
 def check_directory(files: ClusterFiles, warn: Callable[[str], object]) -> Findings:

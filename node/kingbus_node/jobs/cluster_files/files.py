@@ -25,7 +25,7 @@ from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.dbserver.client.auth_plugins import parse_keys
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files import layout
-from kingbus_node.jobs.cluster_files.merge import RECORD, Merge
+from kingbus_node.jobs.cluster_files.merge import Merge
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.util.files import whole_file
@@ -306,7 +306,7 @@ class ClusterFiles:
         """Return whether a host's directory lacks edits of the shared files, until the next `write`."""
         writes = self._merge.writes() if self._merge else ()
         home = self.directory / host
-        return any(path.is_relative_to(home) and path != home / RECORD for path, _ in writes)
+        return any(path.is_relative_to(home) and path != home / layout.RECORD for path, _ in writes)
 
     def own_certificates(self) -> Collection[str]:
         """Return the names of the certificates and keys of which each of several hosts has its own."""

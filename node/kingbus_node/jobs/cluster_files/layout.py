@@ -23,6 +23,8 @@ INSTALLED: Final = Path("/etc/kingbus")
 PEER: Final = "peer"
 PRIVATE: Final = ".apply"
 """The subdirectory of a host's directory in which ``kingbus config apply`` keeps its own files."""
+RECORD: Final = Path(PRIVATE, "copied.json")
+"""The record, in a host's directory, of what was copied there."""
 CERTIFICATES: Final = "certs"
 UNIT: Final = "kingbus.service"
 TRIAL_DATA: Final = "data"

@@ -27,11 +27,11 @@ from typing import Final, Generic, TypeVar
 from kingbus_node.config.loader import EXTENDS, ConfigError, parse, read_document
 from kingbus_node.config.schema import Config
 from kingbus_node.jobs.cluster_files import layout
+from kingbus_node.jobs.cluster_files.layout import RECORD
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml
 from kingbus_node.util.text_files import read_text
 from kingbus_node.util.yaml_text import YamlError, parse_yaml
 
-RECORD: Final = Path(layout.PRIVATE, "copied.json")
 REPLACED: Final = "replaced"
 _SHARED_LINK: Final = "shared.yaml"  # what a host's configuration extends in release 40b5b9f
 _SHORT_HEADER: Final = b"# Only this host's own settings. The others are in ../kingbus.yaml.\n"
