@@ -16,6 +16,7 @@ pytest_plugins = [
     "support.servers.fixtures",
     "support.servers.compatibility",
     "support.costs",
+    "support.forked_jobs",
     "support.selection",
     "support.scheduling",
 ]
