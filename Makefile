@@ -78,7 +78,7 @@ test: venv ## the unit tests, and each feature once on real parts; ARGS="tests/u
 
 .PHONY: test-rest
 test-rest: venv servers programs ## the other tests that CI runs: every fault and special case, on real parts
-	$(PYTEST) $(WAITING_WORKER) --fork-jobs --part rest $(ARGS)
+	$(PYTEST) $(WAITING_WORKER) --part rest $(ARGS)
 
 .PHONY: test-all
 test-all: venv servers programs ## both of those, with every flavour and size

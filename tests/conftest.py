@@ -16,7 +16,6 @@ pytest_plugins = [
     "support.servers.fixtures",
     "support.servers.compatibility",
     "support.costs",
-    "support.forked_jobs",
     "support.selection",
     "support.scheduling",
 ]

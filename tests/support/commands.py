@@ -6,8 +6,6 @@ import shlex
 import subprocess
 import sys
 
-from support.forked_jobs import forked
-
 KINGBUS = (sys.executable, "-m", "kingbus_node.cli")
 
 
@@ -17,7 +15,7 @@ def run(*command, check=True, stdin=None, text=True, timeout=240, cwd=None, env=
     `stdin` and the output are bytes if `text` is false. A `timeout` of None waits for ever.
     """
     done = subprocess.run(
-        forked(command, env),
+        command,
         input=stdin or ("" if text else b""),
         capture_output=True,
         text=text,

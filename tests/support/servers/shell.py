@@ -13,7 +13,6 @@ from pathlib import Path
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
-from support import forked_jobs
 from support.commands import run
 
 
@@ -27,7 +26,7 @@ class Shell:
         self._scheme = "http"
         self._processes: list[subprocess.Popen[bytes]] = []
         directories = (Path(sys.executable).parent, source.binaries.binlog.parent, os.environ["PATH"])
-        commands = os.pathsep.join(map(str, (*forked_jobs.directories, *directories)))
+        commands = os.pathsep.join(map(str, directories))
         kept = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         self._environment = {**kept, "PATH": commands, "KINGBUS_ADMIN": f"http://{self.network}1:8080"}
         self._environment |= {"HERE": f"{self.network}1", "HOME": str(directory)}
