@@ -11,6 +11,7 @@ from typing import Final
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
 
@@ -24,7 +25,7 @@ def archive_names(bucket: Bucket) -> list[str]:
     return [name for name in bucket.directories() if _NAME.fullmatch(name)]
 
 
-class ExistingArchives:
+class ExistingArchives(Background):
     """A watcher for archives of earlier clusters. It has its own thread, so status never waits for it. Thread-safe."""
 
     def __init__(self, settings: ArchiveSettings, is_empty: Callable[[], bool]) -> None:
@@ -34,15 +35,7 @@ class ExistingArchives:
         self._names: Sequence[str] = ()
         self._error = "the object store has not responded"
         self._listed = threading.Event()
-        self._stopping = threading.Event()
-
-    def start(self) -> None:
-        if self._is_empty():
-            threading.Thread(target=self._run, name="existing-archives", daemon=True).start()
-
-    def stop(self) -> None:
-        """Stop watching, without waiting for a request in flight."""
-        self._stopping.set()
+        super().__init__("existing-archives", stop_timeout=0)  # it does not wait for a request in flight
 
     def advice(self) -> str:
         """Return what to do with an empty node if the archive holds binlogs; else an empty string."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Mapping
 from typing import Final, Protocol
 
@@ -14,6 +13,7 @@ from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.readable import ReadableLog
+from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ class FilteredDumps(Protocol):
         """Return the user of each filtered replica that is new since the last call or, if asked, still connected."""
 
 
-class FilteredRecorder:
+class FilteredRecorder(Background):
     """A thread that tells the leader of each filtered replica until that is committed. A leader of an earlier release
     refuses the request, so the replica waits for the next one.
     """
@@ -42,17 +42,8 @@ class FilteredRecorder:
         self._metadata = metadata
         self._dumps = dumps
         self._pending: dict[str, str] = {}  # the user of each replica
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="filtered-replicas", daemon=True)
+        super().__init__("filtered-replicas", _STOP_TIMEOUT)
         rpc.register(cluster, _RPC, self._handle)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        if self._thread.ident is not None:
-            self._thread.join(_STOP_TIMEOUT)
 
     def _run(self) -> None:
         interval = _INTERVAL

@@ -22,13 +22,14 @@ from kingbus_node.config.live import LiveConfig, changed_keys, with_live_keys
 from kingbus_node.config.loader import ConfigError, configuration_files, load
 from kingbus_node.config.schema import Config
 from kingbus_node.util.reloading import Stamp, stamp
+from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
 
 _INTERVAL: Final = 1.0
 
 
-class ConfigWatcher:
+class ConfigWatcher(Background):
     """The only writer of a node's `LiveConfig`. Thread-safe. Call `start` and `stop` once each."""
 
     def __init__(self, path: Path, live: LiveConfig, check: Callable[[Config, Config], None]) -> None:
@@ -42,18 +43,12 @@ class ConfigWatcher:
         self._changed_at = time.monotonic()
         self._accepted: Stamp | None = None
         self._previous: Stamp | None = None  # at the last `poll`
-        self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="config", daemon=True)
+        super().__init__("config", 5 * _INTERVAL)
 
     def start(self) -> None:
         """Read the file, which may have changed while the node was starting, and watch it from then on."""
         self.reload()
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._stopped.set()
-        if self._thread.is_alive():
-            self._thread.join(5 * _INTERVAL)
+        super().start()
 
     def status(self) -> ConfigStatus:
         age = round(time.monotonic() - self._changed_at, 1)
@@ -75,7 +70,7 @@ class ConfigWatcher:
             self._previous = found
 
     def _run(self) -> None:
-        while not self._stopped.wait(_INTERVAL):
+        while not self._stopping.wait(_INTERVAL):
             self.poll()
 
     def _stamp(self) -> Stamp:

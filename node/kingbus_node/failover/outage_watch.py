@@ -12,10 +12,10 @@ import logging
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from pymysql.constants import CR
 
@@ -40,11 +40,12 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.threads import in_thread
 
 logger = logging.getLogger(__name__)
 
-_T = TypeVar("_T")
 _REACH_RPC: Final = "reach"
+_QUESTION: Final = "outage-question"  # the name of a thread that asks a node or a server
 _INTERVAL: Final = 0.2
 _LOGIN_TIMEOUT: Final = 2.0
 _REACH_TIMEOUT: Final = 3.5  # nodes of earlier releases try for 3 s
@@ -116,7 +117,7 @@ class OutageWatch:
         if self._asking is None and time.monotonic() >= self._ask_at:
             # Without failover, the reader tries several endpoints in turn.
             endpoint = seen.source if seen.is_managed else seen.reader.endpoint
-            self._asking = _in_thread(partial(self._compare_nodes, leader_term, endpoint))
+            self._asking = in_thread(_QUESTION, partial(self._compare_nodes, leader_term, endpoint))
         if (asking := self._asking) is not None and asking.done():
             self._asking, self._ask_at = None, time.monotonic() + _ASK_AGAIN_SLOWLY
             self._answers = found, is_confirmed = asking.result()
@@ -126,7 +127,7 @@ class OutageWatch:
     def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> tuple[Found, bool]:
         """Return what this node finds, and whether the others confirm an outage. Hand over to one that has none."""
         voters = [m for m in self._cluster.members() if m.role == "voter" and m.reachable and not m.leader]
-        asked = [(voter, _in_thread(partial(self._ask, voter, source))) for voter in voters]
+        asked = [(voter, in_thread(_QUESTION, partial(self._ask, voter, source))) for voter in voters]
         found = self._look(source)
         answers = [(voter, answer.result()) for voter, answer in asked]
         reached = [voter for voter, answer in answers if answer]
@@ -158,7 +159,7 @@ class OutageWatch:
             )
 
         self._recheck_at = time.monotonic() + _ASK_AGAIN_SLOWLY
-        _in_thread(recheck)
+        in_thread(_QUESTION, recheck)
 
     def _ask_candidate(self, seen: Observation) -> None:
         """Let a candidate try until it fails once. An attempt can take seconds, for which a promotion would wait."""
@@ -168,7 +169,7 @@ class OutageWatch:
                 self._candidate_reaches, self._probe_at = reaches, time.monotonic() + _ASK_AGAIN_SLOWLY
         is_due = self._probe is None and self._candidate_reaches is not False and time.monotonic() >= self._probe_at
         if is_due and (candidate := probing_candidate(seen)) is not None:
-            self._probe = _in_thread(partial(self._try_from, candidate, seen.source))
+            self._probe = in_thread(_QUESTION, partial(self._try_from, candidate, seen.source))
 
     def _try_from(self, candidate: Address, source: Address) -> bool | None:
         with self._topology.repoint_lock(candidate):
@@ -232,17 +233,3 @@ def _classify(error: ServerError, *, has_timed_out: bool) -> Found:
     cause = error.__cause__
     is_dns_down = isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_AGAIN
     return Found.SILENCE if has_timed_out or is_dns_down else Found.NO_SERVER
-
-
-def _in_thread(work: Callable[[], _T]) -> Future[_T]:
-    """Run `work` in a daemon thread. That of an executor would delay the node's exit while a server hangs."""
-    future = Future[_T]()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except Exception as error:  # noqa: BLE001 - `Future.result` raises it
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="outage-question", daemon=True).start()
-    return future

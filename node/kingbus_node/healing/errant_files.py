@@ -15,7 +15,6 @@ import re
 import shutil
 import socket
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -37,6 +36,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.threads import Background
 
 if TYPE_CHECKING:  # only a node with an archive imports it
     from kingbus_node.archive.client import ArchiveClient
@@ -97,21 +97,15 @@ def _chunks(file: BinaryIO) -> Iterator[bytes]:
         yield from iter(partial(file.read, _CHUNK), b"")
 
 
-class ErrantFiles:
+class ErrantFiles(Background):
     """This node's access to the files. Thread-safe. Call `start` and `stop` once."""
 
     def __init__(self, config: Config, cluster: Cluster, archive: ArchiveClient | None) -> None:
         self._directory = config.node.data_dir / "errant"
         self._min_free = config.storage.min_free_bytes
         self._cluster, self._archive = cluster, archive
-        self._stopping = threading.Event()
+        super().__init__("errant-files", stop_timeout=0)
         cluster.serve_streams(_STREAM, self._serve)
-
-    def start(self) -> None:
-        threading.Thread(target=self._prune_regularly, name="errant-files", daemon=True).start()
-
-    def stop(self) -> None:
-        self._stopping.set()
 
     def empty_workspace(self) -> Path:
         """Return a directory for the temporary files of one rewind. Raises OSError."""
@@ -202,7 +196,7 @@ class ErrantFiles:
                 if total > MAX_BYTES or now - stat.st_mtime >= MAX_AGE:
                     path.unlink()
 
-    def _prune_regularly(self) -> None:
+    def _run(self) -> None:
         while not self._stopping.wait(_PRUNE_INTERVAL):
             self.prune(time.time())
 

@@ -36,6 +36,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.space import DiskSpace
+from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
 
@@ -63,7 +64,7 @@ class PurgeUnfinishedError(ConsensusError):
     """A purge is waiting for the archive, or was not committed in time and may still take effect."""
 
 
-class RetentionController:
+class RetentionController(Background):
     """A thread that purges expired binlogs; also runs purge commands. Thread-safe. Stop it before Raft is closed."""
 
     def __init__(
@@ -93,16 +94,7 @@ class RetentionController:
         self._planner = PurgePlanner(log)
         self._seen: dict[tuple[int, int], float] = {}  # when each (first index, size) of a segment was first seen
         self._lock = threading.Lock()
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="retention", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        if self._thread.ident is not None:
-            self._thread.join()
+        super().__init__("retention")
 
     def run_once(self) -> Decision:
         """Run one retention check, and purge if this node is the leader. Raises ConsensusError, StoreError, OSError."""

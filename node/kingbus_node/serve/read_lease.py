@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import logging
 import math
-import threading
 import time
 from collections import deque
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.store.log import Log
+from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
 
@@ -33,7 +33,7 @@ _RENEWALS_PER_LEASE: Final = 12
 _MAX_INTERVAL: Final = 0.25
 
 
-class ReadLease:
+class ReadLease(Background):
     """A thread that renews the read lease several times per lease period. Start and stop it once.
 
     :param duration: the length of the lease in seconds
@@ -55,17 +55,11 @@ class ReadLease:
         self._contacts: deque[tuple[float, int]] = deque()  # (contact time, known commit index at that time)
         self._caught_up_at = -math.inf
         self._serving = False
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="read-lease", daemon=True)
+        super().__init__("read-lease")
 
     def start(self) -> None:
         self.renew()
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        if self._thread.is_alive():
-            self._thread.join()
+        super().start()
 
     def unready_reason(self) -> str | None:
         """Return why this node may not serve, as a status message, or None if it may."""

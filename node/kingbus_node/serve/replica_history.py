@@ -7,7 +7,6 @@ disk or a node. This is best effort: nothing waits for it, and a missing, corrup
 from __future__ import annotations
 
 import logging
-import threading
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -17,6 +16,7 @@ from typing import Final
 from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
 from kingbus_node.store.durable import write_atomically
 from kingbus_node.util.adapters import adapter
+from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
 
@@ -27,8 +27,10 @@ _STOP_TIMEOUT: Final = 5.0
 _Reports = list[ReplicaReport]
 
 
-class ReplicaHistory:
-    """Saves the known replicas to a file and merges other nodes' lists, in its own thread, as the disk may hang."""
+class ReplicaHistory(Background):
+    """Saves the known replicas to a file and merges other nodes' lists, in its own thread, as the disk may hang.
+    It saves once more at the end: stop it after the supervisor, when all replicas have disconnected.
+    """
 
     def __init__(self, path: Path, replicas: ConnectionTable, peer_exports: Callable[[], Iterable[object]]) -> None:
         """`peer_exports` returns the result of `export` from each of the other nodes."""
@@ -36,8 +38,7 @@ class ReplicaHistory:
         self._replicas = replicas
         self._peer_exports = peer_exports
         self._saved = b""
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="replica-history", daemon=True)
+        super().__init__("replica-history", _STOP_TIMEOUT)
 
     def start(self) -> None:
         try:
@@ -46,13 +47,7 @@ class ReplicaHistory:
             logger.debug("cannot load the list of known replicas: %s", exc)
         else:
             self._merge(known, 0.0)
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Save once more and stop. Call this after the supervisor has stopped, when all replicas have disconnected."""
-        self._stopping.set()
-        if self._thread.ident is not None:
-            self._thread.join(_STOP_TIMEOUT)
+        super().start()
 
     def export(self) -> list[object]:
         """Return this node's current time and all known replicas, for another node to merge."""

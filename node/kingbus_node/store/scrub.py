@@ -10,13 +10,13 @@ import json
 import logging
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from kingbus_node.store.entry import Json
+from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ _POLL_INTERVAL: Final = 60.0  # seconds between checks of the wall clock, which 
 Corruptions = Sequence[Mapping[str, Json]]
 
 
-class Scrub:
+class Scrub(Background):
     """A thread that verifies the log every `interval` seconds (None: never). It cannot be restarted.
 
     `on_result` receives the corruptions that each scrub found.
@@ -38,14 +38,13 @@ class Scrub:
         self._directory = directory
         self._interval = interval
         self._on_result = on_result
-        self._stopping = threading.Event()
+        super().__init__("scrub")
         self._process: subprocess.Popen[bytes] | None = None
-        self._thread = threading.Thread(target=self._run, name="scrub", daemon=True)
 
     def start(self) -> None:
         """Start the thread. A new log's first scrub is due after one interval."""
         if self._interval is not None:
-            self._thread.start()
+            super().start()
 
     def stop(self) -> None:
         """Stop the thread. A scrub in progress is aborted, and starts over when the node next starts."""
@@ -53,8 +52,7 @@ class Scrub:
         process = self._process
         if process is not None:
             process.kill()
-        if self._thread.ident is not None:
-            self._thread.join()
+        super().stop()
 
     @property
     def last(self) -> int | None:

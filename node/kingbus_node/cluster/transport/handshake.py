@@ -8,16 +8,15 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
-import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import Future
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kingbus_node.cluster.transport import hello
 from kingbus_node.cluster.transport.hello import Hello, Refusal
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.threads import in_thread
 from kingbus_node.util.tls_errors import clear_tls_errors
 
 if TYPE_CHECKING:
@@ -63,22 +62,14 @@ def connect(address: str, deadline: float, opened: Callable[[socket.socket], Non
     raise problem or OSError(f"{parsed.host} has no address")
 
 
-def _resolve(parsed: Address, deadline: float) -> list[tuple[Any, ...]]:
+def _resolve(parsed: Address, deadline: float) -> Sequence[tuple[Any, ...]]:
     """Resolve a host name by `deadline`. Raises OSError.
 
     The lookup runs in its own thread, because getaddrinfo has no timeout. It blocks for half a minute if a DNS server
     is down, and this node would not notice meanwhile that its peer is back.
     """
-    future: Future[list[tuple[Any, ...]]] = Future()
-
-    def resolve() -> None:
-        try:
-            future.set_result(list(socket.getaddrinfo(parsed.host, parsed.port, type=socket.SOCK_STREAM)))
-        except (OSError, UnicodeError) as error:
-            future.set_exception(error)
-
     try:
-        threading.Thread(target=resolve, name="raft-name", daemon=True).start()
+        future = in_thread("raft-name", lambda: socket.getaddrinfo(parsed.host, parsed.port, type=socket.SOCK_STREAM))
     except RuntimeError as error:  # the thread limit is temporary
         raise OSError(f"cannot start a DNS lookup for {parsed.host}: {error}") from error
     try:
