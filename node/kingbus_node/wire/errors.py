@@ -7,112 +7,84 @@ servers' own, because people search for them and clients match on them.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final
+from typing import Final, Self
 
 from kingbus_node.wire import limits
 
+GENERAL_SQLSTATE: Final = "HY000"
+
 
 class ErrorCode(IntEnum):
-    """Server error numbers that a node sends."""
+    """Server error numbers that a node sends, each with its SQLSTATE unless that is the general one."""
 
-    CON_COUNT = 1040
+    sqlstate: str
+
+    def __new__(cls, number: int, sqlstate: str = GENERAL_SQLSTATE) -> Self:
+        code = int.__new__(cls, number)
+        code._value_, code.sqlstate = number, sqlstate
+        return code
+
+    CON_COUNT = 1040, "08004"
     OUT_OF_RESOURCES = 1041
-    HANDSHAKE = 1043
-    DBACCESS_DENIED = 1044
-    ACCESS_DENIED = 1045
-    NO_DB = 1046
-    UNKNOWN_COM = 1047
-    SERVER_SHUTDOWN = 1053
-    BAD_FIELD = 1054
-    TOO_LONG_IDENT = 1059
-    PARSE = 1064
-    EMPTY_QUERY = 1065
+    HANDSHAKE = 1043, "08S01"
+    DBACCESS_DENIED = 1044, "42000"
+    ACCESS_DENIED = 1045, "28000"
+    NO_DB = 1046, "3D000"
+    UNKNOWN_COM = 1047, "08S01"
+    SERVER_SHUTDOWN = 1053, "08S01"
+    BAD_FIELD = 1054, "42S22"
+    TOO_LONG_IDENT = 1059, "42000"
+    PARSE = 1064, "42000"
+    EMPTY_QUERY = 1065, "42000"
     NO_SUCH_THREAD = 1094
     KILL_DENIED = 1095
     NO_TABLES_USED = 1096
-    WRONG_DB_NAME = 1102
+    WRONG_DB_NAME = 1102, "42000"
     UNKNOWN_ERROR = 1105
-    UNKNOWN_TABLE = 1109
-    UNKNOWN_CHARACTER_SET = 1115
+    UNKNOWN_TABLE = 1109, "42S02"
+    UNKNOWN_CHARACTER_SET = 1115, "42000"
     TOO_MANY_FIELDS = 1117
-    NONEXISTING_GRANT = 1141
-    TABLEACCESS_DENIED = 1142
-    NO_SUCH_TABLE = 1146
-    NET_PACKET_TOO_LARGE = 1153
-    NET_PACKETS_OUT_OF_ORDER = 1156
-    NET_READ_INTERRUPTED = 1159
+    NONEXISTING_GRANT = 1141, "42000"
+    TABLEACCESS_DENIED = 1142, "42000"
+    NO_SUCH_TABLE = 1146, "42S02"
+    NET_PACKET_TOO_LARGE = 1153, "08S01"
+    NET_PACKETS_OUT_OF_ORDER = 1156, "08S01"
+    NET_READ_INTERRUPTED = 1159, "08S01"
     UNKNOWN_SYSTEM_VARIABLE = 1193
     GLOBAL_VARIABLE = 1229
     ERROR_WHEN_EXECUTING_COMMAND = 1220
-    SPECIFIC_ACCESS_DENIED = 1227
+    SPECIFIC_ACCESS_DENIED = 1227, "42000"
     WRONG_ARGUMENTS = 1210
-    WRONG_VALUE_FOR_VAR = 1231
-    WRONG_TYPE_FOR_VAR = 1232
+    WRONG_VALUE_FOR_VAR = 1231, "42000"
+    WRONG_TYPE_FOR_VAR = 1232, "42000"
     NO_MASTER_CONNECTION = 1617  # MariaDB's
     NO_CHANNEL = 3074
-    NOT_SUPPORTED_YET = 1235
+    NOT_SUPPORTED_YET = 1235, "42000"
     MASTER_FATAL_ERROR_READING_BINLOG = 1236
     INCORRECT_GLOBAL_LOCAL_VAR = 1238
-    NOT_SUPPORTED_AUTH_MODE = 1251
+    NOT_SUPPORTED_AUTH_MODE = 1251, "08004"
     OPTION_PREVENTS_STATEMENT = 1290
     UNSUPPORTED_PS = 1295
     UNKNOWN_TIME_ZONE = 1298
     UNKNOWN_TARGET_BINLOG = 1373
-    SP_DOES_NOT_EXIST = 1305
-    WRONG_PARAMCOUNT = 1582
-    QUERY_INTERRUPTED = 1317
+    SP_DOES_NOT_EXIST = 1305, "42000"
+    WRONG_PARAMCOUNT = 1582, "42000"
+    QUERY_INTERRUPTED = 1317, "70100"
     MALFORMED_PACKET = 1835
     WARN_PURGE_LOG_IN_USE = 1867
     MALFORMED_GTID_SET_SPECIFICATION = 1772
     MALFORMED_GTID_SET_ENCODING = 1773
-    CONNECTION_KILLED = 1927  # MariaDB's
+    CONNECTION_KILLED = 1927, "70100"  # MariaDB's
     INCORRECT_GTID_STATE = 1941
     DUPLICATE_GTID_DOMAIN = 1943
-    STATEMENT_TIMEOUT = 1969  # MariaDB's
+    STATEMENT_TIMEOUT = 1969, "70100"  # MariaDB's
     QUERY_TIMEOUT = 3024
-    ILLEGAL_USER_VAR = 3061
+    ILLEGAL_USER_VAR = 3061, "42000"
     SECURE_TRANSPORT_REQUIRED = 3159
     WRONG_COMPRESSION_ALGORITHM_CLIENT = 3922
     WRONG_COMPRESSION_LEVEL_CLIENT = 3923
     CLIENT_INTERACTION_TIMEOUT = 4031
     SLAVE_SAME_ID = 4052  # MariaDB's
-
-
-GENERAL_SQLSTATE: Final = "HY000"
-
-_SQLSTATES: Final[dict[int, str]] = {
-    ErrorCode.CON_COUNT: "08004",
-    ErrorCode.HANDSHAKE: "08S01",
-    ErrorCode.DBACCESS_DENIED: "42000",
-    ErrorCode.ACCESS_DENIED: "28000",
-    ErrorCode.NO_DB: "3D000",
-    ErrorCode.BAD_FIELD: "42S22",
-    ErrorCode.UNKNOWN_TABLE: "42S02",
-    ErrorCode.TOO_LONG_IDENT: "42000",
-    ErrorCode.WRONG_DB_NAME: "42000",
-    ErrorCode.CONNECTION_KILLED: "70100",
-    ErrorCode.STATEMENT_TIMEOUT: "70100",
-    ErrorCode.ILLEGAL_USER_VAR: "42000",
-    ErrorCode.NONEXISTING_GRANT: "42000",
-    ErrorCode.TABLEACCESS_DENIED: "42000",
-    ErrorCode.NO_SUCH_TABLE: "42S02",
-    ErrorCode.UNKNOWN_COM: "08S01",
-    ErrorCode.SERVER_SHUTDOWN: "08S01",
-    ErrorCode.PARSE: "42000",
-    ErrorCode.EMPTY_QUERY: "42000",
-    ErrorCode.UNKNOWN_CHARACTER_SET: "42000",
-    ErrorCode.NET_PACKET_TOO_LARGE: "08S01",
-    ErrorCode.NET_PACKETS_OUT_OF_ORDER: "08S01",
-    ErrorCode.NET_READ_INTERRUPTED: "08S01",
-    ErrorCode.SPECIFIC_ACCESS_DENIED: "42000",
-    ErrorCode.WRONG_VALUE_FOR_VAR: "42000",
-    ErrorCode.WRONG_TYPE_FOR_VAR: "42000",
-    ErrorCode.NOT_SUPPORTED_YET: "42000",
-    ErrorCode.NOT_SUPPORTED_AUTH_MODE: "08004",
-    ErrorCode.SP_DOES_NOT_EXIST: "42000",
-    ErrorCode.WRONG_PARAMCOUNT: "42000",
-    ErrorCode.QUERY_INTERRUPTED: "70100",
-}
 
 
 class MySQLError(Exception):
@@ -154,7 +126,7 @@ class BinlogsPurgedError(MySQLError):
 
 
 def sqlstate_of(code: int) -> str:
-    return _SQLSTATES.get(code, GENERAL_SQLSTATE)
+    return next((known.sqlstate for known in ErrorCode if known == code), GENERAL_SQLSTATE)
 
 
 def error(code: int, message: str) -> MySQLError:
