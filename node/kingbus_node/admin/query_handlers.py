@@ -35,10 +35,7 @@ _T = TypeVar("_T")
 class QueryHandlers:
     """The handlers that use this node's state, or merge that of all nodes. They run in the server's event loop."""
 
-    def __init__(
-        self, name: str, node: NodeBackend, metrics: Metrics, history: History, peers: Callable[[], Peers]
-    ) -> None:
-        self._name = name
+    def __init__(self, node: NodeBackend, metrics: Metrics, history: History, peers: Callable[[], Peers]) -> None:
         self._node = node
         self._metrics = metrics
         self._history = history

@@ -7,7 +7,6 @@ differ, a cluster that was copied from the same disks writes there too: archivin
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import deque
@@ -36,8 +35,6 @@ from kingbus_node.store.segments import Segment, Segments
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
-
-logger = logging.getLogger(__name__)
 
 MAX_OBJECT_BYTES: Final = 16 << 20  # the most bytes of entries in one object, unless a single entry is larger
 CHECK_INTERVALS: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``

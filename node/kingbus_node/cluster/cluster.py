@@ -84,7 +84,6 @@ class Cluster:
         listening = listener or (_listen(options.listen) if options.listen is not None else None)
         self.listens_at = STANDALONE if listening is None else Address(*listening.getsockname()[:2])
         """The bound address, with the actual port."""
-        self._log = log
         self.name = name
         self.address = options.address or str(self.listens_at)
         self._options = options

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from kingbus_node.raft.errors import ChangeRefusedError, ProtocolError
@@ -74,11 +74,6 @@ class Configuration:
         object.__setattr__(self, "voters", voters)  # cached, because every message needs it
         if len(voters) >= self.expected_voters:
             object.__setattr__(self, "expected_voters", 0)  # permanently, so that the cluster may shrink later
-
-    @staticmethod
-    def of(addresses: Iterable[str]) -> Configuration:
-        """Return an initial configuration in which every address is a voter."""
-        return Configuration(tuple(Member(address) for address in sorted(set(addresses))))
 
     @property
     def quorum(self) -> int:

@@ -116,10 +116,7 @@ class Leadership:
             progress.reset(reply.incarnation)
         progress.incarnation = reply.incarnation
         progress.admitted = reply.admitted
-        sent = reply.clock / 1e6
-        if sent > progress.contact:
-            progress.contact = sent
-            progress.round_trip = self._raft.now - sent
+        progress.contact = max(progress.contact, reply.clock / 1e6)
         if reply.hint_index and not reply.rejected:  # the follower's clock
             progress.last_response = self._raft.now, reply.hint_index / 1e6
         if progress.full and not reply.full:

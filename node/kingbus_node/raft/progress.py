@@ -51,7 +51,6 @@ class Progress:
     expected_incarnation: int = 0
     full: bool = False
     last_attempt: float = float("-inf")
-    round_trip: float | None = None
     last_response: tuple[float, float] | None = None
     in_flight_bytes: int = 0
     _in_flight: deque[tuple[int, int]] = field(default_factory=deque)

@@ -103,7 +103,7 @@ def carried(messages: Sequence[Message]) -> Iterator[Message]:
 def test_no_message_crashes_a_node(messages: list[Message], leads: bool, seed: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         log = Log.open(Path(directory))
-        initial_members = Configuration.of([OWN] if leads else [OWN, PEER, "c:1"])
+        initial_members = Configuration(tuple(map(Member, sorted([OWN] if leads else [OWN, PEER, "c:1"]))))
         journal = Journal(log, min_free_bytes=1)
         journal.save_identity(Identity(journal.identity().incarnation, True, initial_members, "a cluster"))
         raft = Raft(OWN, journal, Settings(), Random(seed), 0.0)

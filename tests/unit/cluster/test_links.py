@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -57,7 +58,6 @@ def test_lane_keeps_order_across_partial_writes(
             except BlockingIOError:
                 break
     assert received == b"".join(b"%d" % number + body for number in range(4))
-    assert sender.sent_bytes == len(received)
     assert drain(receiver) == []
 
 
@@ -82,10 +82,11 @@ def test_send_now_returns_unsent_bytes_and_keeps_order(
 ) -> None:
     sender, data = lane(pair[0], limit=8 << 20), bytes(range(256)) * 16384
     rest = sender.send_now([data])
-    assert 0 < sender.sent_bytes < len(data)
-    assert rest == [data[sender.sent_bytes :]]
+    sent = len(data) - len(rest[0])
+    assert 0 < sent < len(data)
+    assert rest == [data[sent:]]
     sender.queue(rest)
-    assert pair[1].recv(len(data)) == data[: sender.sent_bytes]
+    assert pair[1].recv(len(data)) == data[:sent]
     assert sender.send_now([b"later"]) == [b"later"]
 
 
@@ -112,9 +113,10 @@ def test_entries_and_snapshots_use_the_bulk_lane(
     pair: tuple[socket.socket, socket.socket], message: Framed, is_bulk: bool
 ) -> None:
     peers = Peers(Mock(), Mock(), Mock())
-    link = peers.links["b:1"] = Link(_connected(*pair), 1 << 20, 0.0)
+    peers.links["b:1"] = Link(_connected(*pair), 1 << 20, 0.0)
     peers.send([("b:1", message)])
-    assert (bool(link.bulk.sent_bytes), bool(link.control.sent_bytes)) == (is_bulk, not is_bulk)
+    control, bulk = pair  # each receives what the other lane sends
+    assert select.select(pair, [], [], 0)[0] == [control if is_bulk else bulk]
 
 
 def test_the_round_trip_is_smoothed(pair: tuple[socket.socket, socket.socket]) -> None:
@@ -166,7 +168,6 @@ def test_lane_interleaves_file_slices_and_buffers(
             except BlockingIOError:
                 break
     assert received == b"head" + content[10:4_000_010] + b"middle" + content[:7] + content[8:15] + b"end"
-    assert sender.sent_bytes == len(received)
 
 
 @pytest.mark.parametrize("encrypted", [False, True])

@@ -71,7 +71,7 @@ def test_small_events_are_framed_in_stored_form(
     out, acks = received(framer, data, cycle(portions), release=release)
     assert out == b"".join(packetize(event) for event in events)
     assert acks == (sorted(i for i in wanted if i < len(events)) if semi_sync else [])
-    assert framer.waiting == 0
+    assert framer.done == framer._fill
 
 
 @SEMI_SYNC

@@ -47,7 +47,6 @@ class Lane:
         """Whether the socket's send buffer is full."""
         self.unread = False
         """Whether there may be buffered input that poll will not report."""
-        self.sent_bytes = 0
         self.received_bytes = 0
 
     def send_now(self, frame: list[Part]) -> list[Part]:
@@ -63,7 +62,6 @@ class Lane:
         except OSError:
             clear_tls_errors()
             return frame
-        self.sent_bytes += count
         return [] if count == len(data) else [data[count:]]
 
     def queue(self, parts: Sequence[Part]) -> None:
@@ -116,7 +114,6 @@ class Lane:
         return self.connection.sendmsg(buffers)
 
     def _dequeue_sent(self, count: int) -> None:
-        self.sent_bytes += count
         self.queued -= count
         queue = self._queue
         while count:

@@ -123,11 +123,6 @@ class Framer:
         return self._done
 
     @property
-    def waiting(self) -> int:
-        """Bytes received that are not part of a finished packet yet."""
-        return self._fill - self._done
-
-    @property
     def is_empty(self) -> bool:
         """Whether the buffer is empty, and the stream continues with a new event."""
         return not self._fill and not self._continued and self._end is None

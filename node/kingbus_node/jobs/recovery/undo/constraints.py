@@ -52,7 +52,7 @@ class Constraints:
     def __init__(self, session: DbaSession, mistake: Mistake, tables: Mapping[TableName, UndoTable]) -> None:
         self.rules: list[KeyRule] = []
         self.ends: dict[TableName, list[KeyEnd]] = {name: [] for name in tables}
-        self._session, self._tables = session, tables
+        self._session = session
         self._keys: list[_Key] = []
         self._kinds: dict[TableName, set[ChangeKind]] = {name: set() for name in tables}
         for name, kind in mistake.counts():
