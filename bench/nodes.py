@@ -79,7 +79,7 @@ class EntryFactory:
 def _bootstrap(cluster: Cluster, others: Sequence[str]) -> None:
     """Bootstrap the cluster and add the other nodes, which may not be listening yet."""
     deadline = time.monotonic() + TIMEOUT
-    cluster.bootstrap(voters=1 + len(others), deadline=deadline)
+    cluster.bootstrapper.bootstrap(voters=1 + len(others), deadline=deadline)
     for address in others:
         while True:
             try:

@@ -70,7 +70,6 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
 from kingbus_node.util import logging_setup
-from kingbus_node.util.addresses import Address
 from kingbus_node.util.limits import raise_open_file_limit
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.systemd import sd_notify
@@ -358,15 +357,16 @@ class Node:
 
     def _start_kube_services(self, topology: Topology) -> None:
         """In Kubernetes, start the threads that update the leader and source Services while this node leads."""
-        routing = Routing(self._routed_server, topology.identified_ip, topology.is_same_server)
+        routing = Routing(
+            lambda: routed_server(self.config, self._log.state.metadata),
+            topology.identified_ip,
+            topology.is_same_server,
+        )
         for service in (LeaderService.in_pod(), SourceService.in_pod(routing)):
             if service is not None:
                 self._cleanup.callback(service.thread.stop)
                 service.thread.start()
                 self._cluster.add_term_listener(service.thread.set_term)
-
-    def _routed_server(self) -> Address | None:
-        return routed_server(self.config, self._log.state.metadata)
 
     def _start_serving(self, backend: ServeBackend) -> None:
         listen = self.config.serve.listen

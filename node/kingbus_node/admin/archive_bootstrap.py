@@ -110,7 +110,7 @@ class Bootstrap:
         config, cluster = self._live.current, self._cluster
         if request.cluster_id == cluster.cluster_id:
             return BootstrapResult(cluster.cluster_id, str(cluster.incarnation))
-        cluster.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
+        cluster.bootstrapper.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
         cluster_id = request.cluster_id or str(uuid.uuid4())
         catalog = open_archive(config.archive, request.archive, latest=True)
         newest = self._check_idle(catalog, None)
@@ -141,7 +141,7 @@ class Bootstrap:
         open_archive(config.archive, catalog.parts[-1].name, latest=True)
         self.progress = "claiming the archive and starting the cluster"
         self._claim(catalog, end)
-        created = cluster.bootstrap_staged(staged, cluster_id, time.monotonic() + COMMIT_TIMEOUT)
+        created = cluster.bootstrapper.bootstrap_staged(staged, cluster_id, time.monotonic() + COMMIT_TIMEOUT)
         for warning in warnings:
             logger.warning("%s", warning)
         return BootstrapResult(created.cluster_id, str(created.incarnation), warnings=warnings)

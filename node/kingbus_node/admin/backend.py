@@ -322,7 +322,7 @@ class NodeBackend:
     def repair(self, segment: str) -> RepairResult:
         """Repair the segment file of this name with a copy from another member. Raises ``CommandRejected``."""
         try:
-            return RepairResult(segment, self.cluster.repair(int(Path(segment).stem)))
+            return RepairResult(segment, self.cluster.repairer.repair_segment(int(Path(segment).stem)))
         except CopyError as error:
             raise CommandRejected(str(error)) from error
         except StoreError as error:

@@ -316,7 +316,7 @@ class AdminCommands:
         with leadership_errors(), as_rejection():
             number = None if incarnation is None else int(incarnation)
             warnings = tuple(self._init_warnings())  # before the new cluster stores anything itself
-            created = self._cluster.bootstrap(
+            created = self._cluster.bootstrapper.bootstrap(
                 cluster_id=cluster_id, incarnation=number, voters=voters, deadline=_deadline()
             )
             return replace(created, warnings=warnings)
@@ -324,7 +324,7 @@ class AdminCommands:
     def bootstrap_from_log(self) -> NewCluster:
         """Bootstrap a new cluster from this node's log, to recover from the permanent loss of a majority."""
         with leadership_errors(), as_rejection():
-            return self._cluster.force_new_cluster(_deadline())
+            return self._cluster.bootstrapper.force_new_cluster(_deadline())
 
     # -- the cluster
 

@@ -54,7 +54,9 @@ class Bootstrapper:
         direct = listens_at.is_loopback and loop.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
 
-    def bootstrap(self, cluster_id: str | None, incarnation: int | None, voters: int, deadline: float) -> NewCluster:
+    def bootstrap(
+        self, *, cluster_id: str | None = None, incarnation: int | None = None, voters: int = 1, deadline: float
+    ) -> NewCluster:
         """Bootstrap a cluster on this node's new data directory, and return once the node is its leader.
 
         It first waits a few seconds for any cluster that lists this node as a member to connect. The command may be

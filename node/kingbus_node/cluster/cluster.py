@@ -21,7 +21,6 @@ from kingbus_node.api.cluster import CopyProgress
 from kingbus_node.cluster.bootstrap import (
     STANDALONE,
     Bootstrapper,
-    NewCluster,
     migrate_cluster_id,
     run_standalone,
     update_sole_address,
@@ -43,7 +42,6 @@ from kingbus_node.raft.errors import NotLeaderError, ProtocolError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
-from kingbus_node.store.transfer import StagedLog
 from kingbus_node.util.addresses import Address, listen
 
 logger = logging.getLogger(__name__)
@@ -119,7 +117,7 @@ class Cluster:
         self._table = MemberTable(self._loop, terms)
         listens = listening is not None
         self._membership = Membership(self._loop, self._terms, self._table, self._transport, listens=listens)
-        self._bootstrapper = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
+        self.bootstrapper = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
         self.repairer = Repairer(log, journal, self._loop, self._table, self.open_stream, on_corruption)
         journal.on_corruption = self.repairer.report
         log.on_corruption = self.repairer.on_read_error
@@ -131,21 +129,7 @@ class Cluster:
         if self.is_new:
             logger.info("%s", self._table.waiting_for())
 
-    # Bootstrap: see `Bootstrapper`
-
-    def bootstrap(
-        self, *, cluster_id: str | None = None, incarnation: int | None = None, voters: int = 1, deadline: float
-    ) -> NewCluster:
-        return self._bootstrapper.bootstrap(cluster_id, incarnation, voters, deadline)
-
-    def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
-        self._bootstrapper.check_new(cluster_id, incarnation)
-
-    def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> NewCluster:
-        return self._bootstrapper.bootstrap_staged(staged, cluster_id, deadline)
-
-    def force_new_cluster(self, deadline: float) -> NewCluster:
-        return self._bootstrapper.force_new_cluster(deadline)
+    # Identity and admission
 
     @property
     def cluster_id(self) -> str:
@@ -336,10 +320,6 @@ class Cluster:
         """Whether the disk is full or nearly full, counting the remainder of a running copy."""
         progress = self._loop.copier.progress
         return self._journal.lacks_space(0 if progress is None else progress.total_bytes - progress.done_bytes)
-
-    def repair(self, first_index: int) -> str:
-        """Repair the segment that starts at `first_index` from another member, and return that member's name."""
-        return self.repairer.repair_segment(first_index)
 
     # Streams outside Raft: see `Transport`
 

@@ -258,8 +258,12 @@ def _decode_rare(view: memoryview) -> Message:
             return VoteReply(*_unpack(_REPLY, view))
         case _Type.INSTALL:
             _, term, clock, index, entry_term, first, second = _INSTALL.unpack_from(view)
-            configuration, state = _split_tail(view, _INSTALL.size, first, second)
-            return Install(term, clock, index, entry_term, configuration, state)
+            state_at = _INSTALL.size + first
+            if state_at + second != len(view):
+                raise ProtocolError(f"Raft message has {len(view)} bytes, expected {state_at + second}")
+            return Install(
+                term, clock, index, entry_term, bytes(view[_INSTALL.size : state_at]), bytes(view[state_at:])
+            )
         case _Type.TIMEOUT_NOW:
             return TimeoutNow(*_unpack(_TERM, view))
         case _:  # FORM and FORM_REPLY, by which empty nodes of release 0.1.0 ask whether their peers are empty too
@@ -268,16 +272,6 @@ def _decode_rare(view: memoryview) -> Message:
 
 def _unpack(layout: struct.Struct, view: memoryview) -> tuple[Any, ...]:
     return layout.unpack(view)[1:]
-
-
-def _split_tail(view: memoryview, at: int, *lengths: int) -> list[bytes]:
-    if at + sum(lengths) != len(view):
-        raise ProtocolError(f"Raft message has {len(view)} bytes, expected {at + sum(lengths)}")
-    parts = []
-    for length in lengths:
-        parts.append(bytes(view[at : at + length]))
-        at += length
-    return parts
 
 
 def _decode_append(view: memoryview) -> Append:

@@ -142,7 +142,8 @@ class Batcher:
         self._acked_skip: tuple[str, int] | None = None
         self._awaits_base = plan.base_in_file
         self._base: ExecutedSet | None = None
-        self._positioned = False
+        self.positioned = False
+        """Whether the source has found the start position: it has sent new events or a heartbeat."""
         self._got_transaction = False  # whether this dump has delivered a transaction
 
     # Public interface
@@ -156,11 +157,6 @@ class Batcher:
     def skipped_to(self) -> FilePosition:
         """Like `position`, but including any range that the source has reported as skipped."""
         return FilePosition(self._file, max(self._pos, self._skip_to or 0))
-
-    @property
-    def positioned(self) -> bool:
-        """Whether the source has found the start position: it has sent new events or a heartbeat."""
-        return self._positioned
 
     @property
     def has_confirmed(self) -> bool:
@@ -203,7 +199,7 @@ class Batcher:
     def is_idle(self) -> bool:
         """Whether the stream is between transactions, past all that the log holds, and all received is collected."""
         return (
-            self._positioned
+            self.positioned
             and self._pos >= self._log_end
             and bool(self._file)
             and not (self._closed or self._awaits_base or self._tracker.open or self._builder.waiting)
@@ -431,7 +427,7 @@ class Batcher:
         if self._plan.forbidden:
             self._refuse_duplicates(found.groups)
         self._skip_to = None
-        self._positioned = True
+        self.positioned = True
         self._got_transaction = self._got_transaction or self._tracker.open or len(found) > 0
         if self._awaits_base and (self._tracker.open or len(found)):
             self._set_base(executed_set(self._flavor))  # the file has no PREVIOUS_GTIDS or GTID_LIST
@@ -652,7 +648,7 @@ class Batcher:
 
     def _process_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Process a heartbeat: the source is idle, or has skipped transactions up to a position."""
-        self._positioned = True
+        self.positioned = True
         if heartbeat.name == self._file and heartbeat.position > self._pos:
             self._skip_to = heartbeat.position
 

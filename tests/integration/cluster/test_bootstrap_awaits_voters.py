@@ -25,24 +25,24 @@ def test_repeated_bootstrap_lowers_expected_voters(lab: Lab) -> None:
     terms: list[LeaderTerm | None] = []
     cluster.add_term_listener(terms.append)
 
-    bootstrapped = cluster.bootstrap(cluster_id="a-cluster", voters=3, deadline=new_deadline())
+    bootstrapped = cluster.bootstrapper.bootstrap(cluster_id="a-cluster", voters=3, deadline=new_deadline())
     assert cluster.is_leader
     assert cluster.expected_voters == 3
     assert (
-        cluster.bootstrap(
+        cluster.bootstrapper.bootstrap(
             cluster_id="a-cluster", incarnation=bootstrapped.incarnation, voters=3, deadline=new_deadline()
         )
         == bootstrapped
     )
     with pytest.raises(ChangeRefusedError, match="was replaced"):
-        cluster.bootstrap(
+        cluster.bootstrapper.bootstrap(
             cluster_id="a-cluster", incarnation=bootstrapped.incarnation + 1, voters=1, deadline=new_deadline()
         )
     cluster.leader_term().barrier(new_deadline())
     assert terms == [None], "the work cannot begin yet"
 
     assert (
-        cluster.bootstrap(
+        cluster.bootstrapper.bootstrap(
             cluster_id="a-cluster", incarnation=bootstrapped.incarnation, voters=1, deadline=new_deadline()
         )
         == bootstrapped

@@ -29,17 +29,17 @@ def test_manual_bootstrap_is_refused_on_assigned_node(lab: Lab) -> None:
     assert node.cluster.waiting_for == "this data directory is new: waiting for cluster ours to add this node"
 
     with pytest.raises(ChangeRefusedError, match="cannot bootstrap: this node is assigned to cluster ours"):
-        node.cluster.bootstrap(deadline=new_deadline())
+        node.cluster.bootstrapper.bootstrap(deadline=new_deadline())
 
     assert node.cluster.cluster_id == ""
-    assert node.cluster.bootstrap(cluster_id="ours", deadline=new_deadline()).cluster_id == "ours"
+    assert node.cluster.bootstrapper.bootstrap(cluster_id="ours", deadline=new_deadline()).cluster_id == "ours"
 
 
 def test_node_added_to_another_cluster_is_suspended(lab: Lab) -> None:
     """The suspension is immediate and does not wait for a restart."""
     first = lab.add(lab.network.add_proxy()).start()
     second = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
-    first.cluster.bootstrap(cluster_id="theirs", deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(cluster_id="theirs", deadline=new_deadline())
     first.cluster.add_member(second.name, second.address, role="learner", deadline=new_deadline())
 
     wait_until(
@@ -51,7 +51,7 @@ def test_node_added_to_another_cluster_is_suspended(lab: Lab) -> None:
     )
     assert second.cluster.ineligible_reason == second.cluster.suspended
     with pytest.raises(ChangeRefusedError, match="this data directory belongs to cluster theirs"):
-        second.cluster.force_new_cluster(deadline=new_deadline())
+        second.cluster.bootstrapper.force_new_cluster(deadline=new_deadline())
 
 
 @pytest.mark.parametrize(("host", "goes_on"), [("127.0.1.1", True), ("127.0.0.1", False)])
@@ -77,9 +77,9 @@ def test_force_new_cluster_beside_original_needs_another_namespace(lab: Lab, hos
 
     if not goes_on:
         with pytest.raises(ChangeRefusedError, match="a majority of the voters is connected"):
-            copy.cluster.force_new_cluster(deadline=new_deadline())
+            copy.cluster.bootstrapper.force_new_cluster(deadline=new_deadline())
         return
-    new_id = copy.cluster.force_new_cluster(deadline=new_deadline()).cluster_id
+    new_id = copy.cluster.bootstrapper.force_new_cluster(deadline=new_deadline()).cluster_id
 
     assert new_id.startswith(f"{first.cluster.cluster_id}.")
     assert notes(copy.log) == ["one"]

@@ -252,14 +252,16 @@ def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
     other = next(one for one in cluster.nodes if one is not node)
     corrupt(other, offer.first_index)  # a peer with a corrupt copy cannot help, and is notified
     wait_until(lambda: all(m.reachable for m in node.cluster.members()), TIMEOUT, "it can ask both", interval=0.005)
-    assert node.cluster.repair(offer.first_index) in {one.name for one in cluster.nodes if one is not node}
+    assert node.cluster.repairer.repair_segment(offer.first_index) in {
+        one.name for one in cluster.nodes if one is not node
+    }
     assert verify(node.directory).damages == []
     cursor = reader.cursor(offer.first_index)
     while cursor.next_index <= offer.last_index:
         assert cursor.read(1 << 20) is not None
     node.log.read(offer.last_index)
     with pytest.raises(StoreError, match="no segment begins with"):
-        node.cluster.repair(offer.first_index + 1)
+        node.cluster.repairer.repair_segment(offer.first_index + 1)
     for one in cluster.nodes:
         if one is not node:
             one.stop()
@@ -270,7 +272,7 @@ def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
         interval=0.005,
     )
     with pytest.raises(CopyError, match="no other member is connected"):
-        node.cluster.repair(offer.first_index)
+        node.cluster.repairer.repair_segment(offer.first_index)
 
 
 def test_leader_that_sends_corrupt_entries_is_notified_and_repaired(lab: Lab) -> None:

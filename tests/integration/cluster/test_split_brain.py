@@ -36,7 +36,7 @@ def grow_cluster(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
     """Create a cluster the usual way: bootstrap one node, then add the others."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=election_timeout).start() for _ in range(3)]
     first, *others = nodes
-    first.cluster.bootstrap(deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("one")
     for node in others:
         first.cluster.add_member(node.name, node.address, deadline=new_deadline())
@@ -59,7 +59,7 @@ def test_wiped_bootstrap_node_rejoins_its_cluster(lab: Lab) -> None:
     lab.leader(others)
     first.start()
     with pytest.raises(ChangeRefusedError, match=r"will send it the log|is not empty|already"):
-        first.cluster.bootstrap(deadline=new_deadline())
+        first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     wait_until(
         lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()),
         TIMEOUT,
@@ -120,7 +120,7 @@ def test_second_and_third_voter_are_promoted_together(lab: Lab) -> None:
 
 def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
     first, second = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
-    first.cluster.bootstrap(deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("one")
     first.cluster.add_member(second.name, second.address, deadline=new_deadline())
     lab.settle()
@@ -144,7 +144,7 @@ def test_leader_work_starts_with_the_expected_voters(lab: Lab) -> None:
             else None
         )
     )
-    first.cluster.bootstrap(voters=3, deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(voters=3, deadline=new_deadline())
     for node in nodes[1:]:
         first.cluster.add_member(node.name, node.address, deadline=new_deadline())
     wait_until(lambda: bool(voter_counts), TIMEOUT, "the work to begin", interval=0.005)
@@ -198,7 +198,7 @@ def test_restored_follower_rejoins_as_a_new_node(lab: Lab, tmp_path: Path) -> No
 
 def test_restored_single_voter_copy_discards_its_diverged_log(lab: Lab, tmp_path: Path) -> None:
     first = lab.add(lab.network.add_proxy()).start()
-    first.cluster.bootstrap(deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("one")
     first.stop()
     shutil.copytree(first.directory, tmp_path / "copy")
@@ -270,7 +270,7 @@ def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
 def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
     first, second, third = grow_cluster(lab, election_timeout=0.3)
     with pytest.raises(ChangeRefusedError, match="no new cluster is needed"):
-        first.cluster.force_new_cluster(new_deadline())
+        first.cluster.bootstrapper.force_new_cluster(new_deadline())
     old = first.cluster.cluster_id
     for node in (first, second, third):
         node.stop()
@@ -278,7 +278,7 @@ def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
     first.start()
     wait_until(lambda: first.cluster.waiting_for is not None, TIMEOUT, "it knows that it is alone", interval=0.005)
     assert first.cluster.leader is None
-    assert first.cluster.force_new_cluster(new_deadline()).cluster_id == first.cluster.cluster_id != old
+    assert first.cluster.bootstrapper.force_new_cluster(new_deadline()).cluster_id == first.cluster.cluster_id != old
     lab.write("on with what is here")
     second.start()
     first.cluster.add_member(second.name, second.address, deadline=new_deadline())
@@ -299,7 +299,7 @@ def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
 def test_add_member_refusal_gives_the_reason(lab: Lab) -> None:
     first, other = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
     for node in (first, other):
-        node.cluster.bootstrap(deadline=new_deadline())
+        node.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.leader([first])
     twin = lab.add(lab.network.add_proxy())
     twin.name = first.name
@@ -349,14 +349,14 @@ def test_bootstrap_is_idempotent_and_checks_incarnation(lab: Lab) -> None:
     node = lab.add(lab.network.add_proxy()).start()
     assert "bootstrap with `kingbus init`" in (node.cluster.waiting_for or "")
     with pytest.raises(ChangeRefusedError, match="data directory was replaced"):
-        node.cluster.bootstrap(incarnation=node.cluster.incarnation + 1, deadline=new_deadline())
+        node.cluster.bootstrapper.bootstrap(incarnation=node.cluster.incarnation + 1, deadline=new_deadline())
     for _ in range(2):
-        bootstrapped = node.cluster.bootstrap(
+        bootstrapped = node.cluster.bootstrapper.bootstrap(
             cluster_id="orders", incarnation=node.cluster.incarnation, deadline=new_deadline()
         )
         assert bootstrapped.cluster_id == "orders"
     with pytest.raises(ChangeRefusedError, match="already"):
-        node.cluster.bootstrap(deadline=new_deadline())
+        node.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("one")
 
 

@@ -24,7 +24,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 def start_three(lab: Lab) -> list[Node]:
     """Bootstrap a cluster on the first node, and grow it to three voters."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=1.0).start() for _ in range(3)]
-    nodes[0].cluster.bootstrap(deadline=new_deadline())
+    nodes[0].cluster.bootstrapper.bootstrap(deadline=new_deadline())
     for node in nodes[1:]:
         nodes[0].cluster.add_member(node.name, node.address, deadline=new_deadline())
     wait_until(
@@ -155,7 +155,7 @@ def test_restored_only_voter_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
     """The second node has the log but no vote, so no node could lead if the first one discarded its log."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     second = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.bootstrap(deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("old")
     copy = image(first, tmp_path)
     lab.leader()
@@ -178,7 +178,7 @@ def test_restored_only_voter_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
     )
     assert first.cluster.failure is None
     assert notes(first.log) == ["old"]
-    second.cluster.force_new_cluster(new_deadline())
+    second.cluster.bootstrapper.force_new_cluster(new_deadline())
     lab.write("later")
     assert notes(second.log) == ["old", "new", "later"]
 
@@ -193,7 +193,7 @@ def copied(lab: Lab, first: Node) -> Node:
 def test_clone_of_single_node_does_not_lead(lab: Lab) -> None:
     """The second machine is cloned from the first: it has another name and address, but the same data."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.bootstrap(deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("old")
     second = copied(lab, first).start()
     wait_until(lambda: second.cluster.waiting_for is not None, TIMEOUT, "it waits", interval=0.005)
@@ -204,7 +204,7 @@ def test_clone_of_single_node_does_not_lead(lab: Lab) -> None:
 def test_single_node_can_change_its_address(lab: Lab) -> None:
     """Like a pod that moves to another namespace, it keeps its name and gets a new address."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.bootstrap(deadline=new_deadline())
+    first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("old")
     first.stop()
     moved = copied(lab, first)

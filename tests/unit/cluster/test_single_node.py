@@ -261,7 +261,7 @@ def test_write_failure_during_membership_change_stops_consensus(
     logs = Log.open(tmp_path / "a"), Log.open(tmp_path / "b")
     options = ClusterOptions(listen=Address("127.0.0.1", 0), min_free_bytes=0)
     consensus, other = (clusters.Cluster(log, name, options) for log, name in zip(logs, "ab", strict=True))
-    consensus.bootstrap(deadline=soon())
+    consensus.bootstrapper.bootstrap(deadline=soon())
     wait_until(lambda: consensus.commit_index > 0, 30, "it to lead")
 
     def failing(*_: object) -> int:

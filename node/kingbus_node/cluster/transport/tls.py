@@ -55,7 +55,9 @@ class PeerTls:
         """Check that the peer's certificate is that of the node at `address` (``host:port``). Raises ProtocolError."""
         if not isinstance(connection, ssl.SSLSocket):
             raise ProtocolError("the peer presented no certificate")
-        check_names(_certificate_names(connection), address)
+        certificate: dict[str, Any] = connection.getpeercert() or {}
+        names = [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]
+        check_names(names, address)
         der = connection.getpeercert(binary_form=True)
         try:
             remote = key_usages(x509.load_der_x509_certificate(der or b""))
@@ -91,12 +93,6 @@ class PeerTls:
             return key_usages(x509.load_pem_x509_certificate(pem.read_pem(path)))
         except (OSError, ValueError, x509.DuplicateExtension) as error:
             raise PeerTlsError(f"raft.tls.cert {path}: expected a certificate in PEM: {error}") from error
-
-
-def _certificate_names(connection: ssl.SSLSocket) -> list[str]:
-    """Return the DNS names and IP addresses in the peer's certificate."""
-    certificate: dict[str, Any] = connection.getpeercert() or {}
-    return [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]
 
 
 def check_key_usages(remote: frozenset[x509.ObjectIdentifier], local: frozenset[x509.ObjectIdentifier]) -> None:

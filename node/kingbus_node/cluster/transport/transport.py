@@ -178,10 +178,9 @@ class Transport:
         self._handshakes: dict[_Attempt, str] = {}  # remote hosts of unfinished handshakes, oldest first
         self._closing = False
         self._warnings = _WarningLimiter()
-        self._acceptors: list[threading.Thread] = []
         if listener is not None:
             acceptor = threading.Thread(target=self._accept, args=(listener,), name="raft-accept", daemon=True)
-            self._acceptors.append(acceptor)
+            self._threads.add(acceptor)
             acceptor.start()
 
     # Calls from the loop
@@ -236,7 +235,7 @@ class Transport:
             for attempt in self._attempts:
                 attempt.interrupt()
             halves, self._half_open = self._half_open, {}
-            threads = [*self._acceptors, *self._threads, *(p.thread for p in self._peers.values() if p.thread)]
+            threads = [*self._threads, *(p.thread for p in self._peers.values() if p.thread)]
         for half in halves.values():
             half.control.close()
         deadline = time.monotonic() + HANDSHAKE_SECONDS

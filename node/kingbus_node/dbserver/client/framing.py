@@ -108,8 +108,8 @@ class Framer:
         self.buffer = self._buffers.get(self._buffers.size)
         """The packets of the frames. `free_space` may replace the buffer; only `release` and `drop` shift offsets."""
         self._stripper = PrefixStripper() if semi_sync else None
-        self._done = 0  # end of the finished packets
-        self._raw = 0  # start of the unprocessed bytes: `_done` plus the stripper's unfinished packet
+        self.done = 0  # end of the finished packets
+        self._raw = 0  # start of the unprocessed bytes: `done` plus the stripper's unfinished packet
         self._fill = 0
         self._continued = False
         self._crc: int | None = None  # CRC-32 of the bytes from `_raw` on, while events are large
@@ -117,10 +117,6 @@ class Framer:
         self._end: ServerError | None = None
         self.read_size = READ_SIZE
         """The number of bytes to read at once, based on the size of recent events."""
-
-    @property
-    def done(self) -> int:
-        return self._done
 
     @property
     def is_empty(self) -> bool:
@@ -156,7 +152,7 @@ class Framer:
 
     def frame(self) -> Frame:
         """Return the complete packets, if any. If a non-event packet follows them, `check_end` raises its error."""
-        begin = self._done
+        begin = self.done
         packets, end = packet_offsets(self.buffer, self._raw, self._fill, self._continued)
         if not len(packets):
             return Frame(packets, begin, ())
@@ -172,15 +168,15 @@ class Framer:
         self.read_size = min(MAX_READ_SIZE, max(READ_SIZE, (end - begin) // len(packets) * _EVENTS_PER_READ))
         acks: Sequence[int] = ()
         if self._stripper is None:
-            self._done = self._raw = end
+            self.done = self._raw = end
         else:
-            write = self._done + self._stripper.pending
+            write = self.done + self._stripper.pending
             packets, acks, written = self._stripper.strip(self.buffer, packets, end, write)
             self._move(end, written)
-            self._done, self._raw = written - self._stripper.pending, written
+            self.done, self._raw = written - self._stripper.pending, written
         bytes_ = np.frombuffer(self.buffer, dtype=np.uint8)
         bytes_[(packets & np.uint32(OFFSET_MASK)).astype(np.int64) + 3] = 0  # sequence numbers
-        return Frame(packets, self._done, acks, verified)
+        return Frame(packets, self.done, acks, verified)
 
     def _check_crc(self, packets: Offsets, end: int) -> bool:
         """Return whether the CRC computed on arrival proves that every one of `packets` is an intact event. If not,
@@ -227,7 +223,7 @@ class Framer:
         """Remove the finished packets in `buffer[start:end]`. Later offsets decrease by `end - start`."""
         self.buffer[start : start + self._fill - end] = self.buffer[end : self._fill]
         count = end - start
-        self._done -= count
+        self.done -= count
         self._raw -= count
         self._fill -= count
 
@@ -247,7 +243,7 @@ class Framer:
         rest = self._fill - keep
         self.buffer = self._buffers.get(max(self._buffers.size, rest + MIN_FREE))
         self.buffer[:rest] = old[keep : self._fill]
-        self._done -= keep
+        self.done -= keep
         self._raw -= keep
         self._fill = rest
         return views

@@ -80,10 +80,6 @@ class Workload:
             self._running.result()
 
     def _run(self) -> None:
-        with closing(self._source.connect()) as connection, connection.cursor() as cursor:
-            self._write(cursor)
-
-    def _write(self, cursor: Cursor) -> None:
         rare: tuple[tuple[int, Callable[[Cursor], None]], ...] = (
             (29, self._roll_back),
             (37, self._write_myisam),
@@ -93,14 +89,15 @@ class Workload:
             (307, self._rotate),
         )
         step, due = 0, time.monotonic()
-        while not self._stopping.is_set():
-            step += 1
-            self._place_order(cursor)
-            for every, action in rare:
-                if step % every == 0:
-                    action(cursor)
-            due += 1 / _TRANSACTIONS_PER_SECOND
-            self._stopping.wait(max(0.0, due - time.monotonic()))
+        with closing(self._source.connect()) as connection, connection.cursor() as cursor:
+            while not self._stopping.is_set():
+                step += 1
+                self._place_order(cursor)
+                for every, action in rare:
+                    if step % every == 0:
+                        action(cursor)
+                due += 1 / _TRANSACTIONS_PER_SECOND
+                self._stopping.wait(max(0.0, due - time.monotonic()))
 
     def _place_order(self, cursor: Cursor) -> None:
         """Write the usual transaction: one order and its payment."""

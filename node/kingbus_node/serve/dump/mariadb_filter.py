@@ -142,7 +142,7 @@ class MariadbFilter:
         """
         self._artificial = artificial
         self._annotate = annotate
-        self._omits_annotations = not annotate and capability >= MariadbCapability.TOLERATE_HOLES
+        self.omits_annotations = not annotate and capability >= MariadbCapability.TOLERATE_HOLES
         self._old_replica = OldReplica(capability) if capability < MariadbCapability.GTID else None
         self._start = start if start is not None else Position()
         self._until = until
@@ -171,10 +171,6 @@ class MariadbFilter:
     @property
     def shareable(self) -> bool:
         return self._old_replica is None and self._until is None and not self._skipping and not self._pending
-
-    @property
-    def omits_annotations(self) -> bool:
-        return self._omits_annotations
 
     def admit(self, block: LiveBlock) -> bool:
         if waiting := self._start.gtids:
@@ -206,7 +202,7 @@ class MariadbFilter:
         return None if plan.sends_all else plan
 
     def _plan(self, view: BlockView) -> BlockPlan:
-        keep = view.types != EventType.ANNOTATE_ROWS if self._omits_annotations else np.ones(len(view), np.bool_)
+        keep = view.types != EventType.ANNOTATE_ROWS if self.omits_annotations else np.ones(len(view), np.bool_)
         if not self._active:
             return BlockPlan(keep, carried=True)
         groups = _Groups.of(view, self._artificial.checksum)

@@ -29,32 +29,23 @@ from kingbus_node.store.blockview import BlockView, Bools
 class MysqlFilter:
     """Skips the transactions that a MySQL replica already has, in a dump by GTID set (COM_BINLOG_DUMP_GTID)."""
 
+    done = False  # rule 4 always applies
+    omits_annotations = False
+
     def __init__(self, to_skip: GtidSet, artificial: ArtificialEvents, *, clears_created: bool) -> None:
         """`to_skip`: the replica's GTIDs that may still appear. `clears_created` (see `Filter`) applies to all
         files.
         """
         self._to_skip = to_skip
         self._artificial = artificial
-        self._clears_created = clears_created
+        self.clears_created = clears_created
         self._skipping = False  # the last event was skipped
         self._skipped_to = 0  # the end position of that event
         self._position_sent = True  # the replica has been sent that position
 
     @property
-    def done(self) -> bool:
-        return False  # rule 4 always applies
-
-    @property
-    def clears_created(self) -> bool:
-        return self._clears_created
-
-    @property
     def shareable(self) -> bool:
         return self._position_sent and not self._skipping
-
-    @property
-    def omits_annotations(self) -> bool:
-        return False
 
     def admit(self, block: LiveBlock) -> bool:
         if block.has_anonymous_gtid:
