@@ -28,7 +28,9 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import StorageSettings
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.retention import disconnected_replicas
-from kingbus_node.retention.inputs import NO_ARCHIVE, Archive, Disks, Readers, SourceClock
+from kingbus_node.retention.disks import LOW_SPACE_FACTOR, ClusterDisks
+from kingbus_node.retention.inputs import NO_ARCHIVE, Archive, SourceClock
+from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.retention.planner import PurgeBlocked, PurgePlan, PurgePlanner
 from kingbus_node.retention.policy import NOTHING, Decision, RetentionPolicy, SegmentUse, decide
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -43,8 +45,6 @@ logger = logging.getLogger(__name__)
 INTERVAL: Final = 1.0
 _TIMEOUT: Final = 30.0
 _CLOCK_TIMEOUT: Final = 3.0
-LOW_SPACE_FACTOR: Final = 1.5
-"""Multiple of ``storage.min_free_bytes`` below which binlogs are kept only for connected replicas."""
 _ARCHIVE_GRACE: Final = 10.0
 """Seconds without knowing the archive's progress after which low disk space may force a purge anyway."""
 CLOCK_INTERVAL: Final = 60.0
@@ -74,8 +74,8 @@ class RetentionController(Background):
         policy: RetentionPolicy,
         *,
         clock: SourceClock,
-        readers: Readers,
-        disks: Disks,
+        readers: KnownReplicas,
+        disks: ClusterDisks,
         archive: Archive,
         interval: float = INTERVAL,  # seconds between checks
     ) -> None:

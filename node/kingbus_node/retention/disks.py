@@ -9,11 +9,12 @@ from typing import Final
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.retention.controller import LOW_SPACE_FACTOR
 from kingbus_node.store.log import Log
 
 logger = logging.getLogger(__name__)
 
+LOW_SPACE_FACTOR: Final = 1.5
+"""Multiple of ``storage.min_free_bytes`` below which binlogs are kept only for connected replicas."""
 _CAPACITY_RPC: Final = "room"
 _CAPACITY_TIMEOUT: Final = 2.0
 _START_RPC: Final = "first-entry"
@@ -22,7 +23,7 @@ _START_INTERVAL: Final = 10.0
 
 
 class ClusterDisks:
-    """The `Disks` of a cluster. It also answers the other nodes' questions."""
+    """The disks of all nodes. It also answers the other nodes' questions."""
 
     def __init__(self, cluster: Cluster, log: Log, min_free_bytes: int, *, has_archive: bool) -> None:
         self._cluster = cluster
@@ -34,7 +35,9 @@ class ClusterDisks:
         rpc.register(cluster, _START_RPC, lambda _: log.first_index)
 
     def capacity(self) -> int | None:
-        """Take the size that a majority of the voters can hold, so that one full disk causes no purge."""
+        """Return how many bytes of log fit on a majority of the disks, so that one full disk causes no purge. Return
+        None if too few nodes respond.
+        """
         voters = [item for item in self._cluster.members() if item.role != "learner"]
         responses: list[object] = [self._own_capacity()]
         for member in voters:
@@ -50,7 +53,9 @@ class ClusterDisks:
         return stats.bytes + stats.free_bytes - self._spare
 
     def leader_start(self) -> int:
-        """Ask the leader while this node's disk is full, and periodically if there is an archive."""
+        """Return the leader's first entry if this follower should keep nothing older; otherwise 0. It asks while this
+        node's disk is full, and periodically if there is an archive.
+        """
         if not self._cluster.lacks_space and (not self._has_archive or time.monotonic() < self._next_poll):
             return 0
         self._next_poll = time.monotonic() + _START_INTERVAL

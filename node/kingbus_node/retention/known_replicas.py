@@ -22,20 +22,18 @@ _RPC_TIMEOUT = 3.0
 
 
 class KnownReplicas:
-    """The `Readers` of a cluster, as far as this node knows them. The caller starts and stops `file`."""
+    """The replicas and CDC tools of all nodes, as far as this node knows them. The caller starts and stops `file`."""
 
     def __init__(self, path: Path, log: Log, cluster: Cluster, connections: ConnectionTable) -> None:
         self._log = log
         self._cluster = cluster
         self._connections = connections
         self.file = ReplicaHistory(path, connections, self._fetch_from_peers)
-        self._required = RequiredIndexes(cluster, lambda: [report.index for report in connections.replicas()])
+        self.required_indexes = RequiredIndexes(cluster, lambda: [report.index for report in connections.replicas()])
         rpc.register(cluster, _RPC, lambda _: self.file.export())
 
-    def required_indexes(self) -> list[int]:
-        return self._required()
-
     def fetch_disconnected(self) -> None:
+        """Fetch the other nodes' lists of disconnected readers."""
         self.file.sync_from_peers()
 
     def disconnected_replicas(self) -> list[ReplicaReport]:
