@@ -21,6 +21,14 @@ _DIRECTORY_VARIABLE: Final = "KINGBUS_CLUSTER_DIR"
 FILE: Final = click.Path(dir_okay=False, path_type=Path)
 DIR: Final = click.Path(file_okay=False, path_type=Path)
 
+
+def new_directory_option(purpose: str) -> Callable[[_Command], _Command]:
+    """Return --to for a command that creates a directory, which must not take it from the environment."""
+    return click.option(
+        "--to", "directory", default=DIRECTORY, show_default=True, metavar="DIR", type=DIR, help=purpose
+    )
+
+
 directory_option = click.option(
     "--to",
     "directory",
@@ -31,7 +39,7 @@ directory_option = click.option(
     type=DIR,
     help="The directory with the cluster's files (env KINGBUS_CLUSTER_DIR, which its file env sets).",
 )
-"""For commands that change a running cluster. Those that create a directory must not take it from the environment."""
+"""For commands that change a running cluster."""
 archive_option = click.option(
     "--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters."
 )

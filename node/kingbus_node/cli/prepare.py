@@ -7,16 +7,15 @@ import shlex
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import DIR, DIRECTORY, ServerAddress, defaults_file_option
+from kingbus_node.cli.options import DIRECTORY, ServerAddress, defaults_file_option, new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
-from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
@@ -67,7 +66,7 @@ ignore_replica_option: Final = click.option(
 
 
 @click.command("prepare")
-@click.argument("server", metavar="SOURCE", type=ServerAddress())
+@click.argument("source", metavar="SOURCE", type=ServerAddress())
 @click.option(
     "--candidate",
     "candidates",
@@ -94,15 +93,7 @@ ignore_replica_option: Final = click.option(
 @click.option(
     "--admin-user", metavar="NAME", type=_user, help="The account that promotes servers, instead of kingbus_admin."
 )
-@click.option(
-    "--to",
-    "directory",
-    default=DIRECTORY,
-    show_default=True,
-    metavar="DIR",
-    type=DIR,
-    help="The directory for the cluster's files. Those that exist are reused.",
-)
+@new_directory_option("The directory for the cluster's files. Those that exist are reused.")
 @click.option(
     "--kubernetes", metavar="NAME", type=_object_name, help="Also write a BinlogCluster of this name, and its Secrets."
 )
@@ -111,21 +102,7 @@ ignore_replica_option: Final = click.option(
 @output_option
 @with_client
 @with_job
-def prepare_source(
-    job: JobOptions,
-    server: Address,
-    candidates: tuple[Address, ...],
-    mode: str | None,
-    rejoin: str | None,
-    members: tuple[Address, ...],
-    gtids: bool,
-    replicas: tuple[Address, ...],
-    ignored_replicas: tuple[str, ...],
-    user: str | None,
-    admin_user: str | None,
-    kubernetes: str | None,
-    form: Format,
-) -> None:
+def prepare_source(job: JobOptions, form: Format, **options: Any) -> None:  # noqa: ANN401
     """Give the source and the candidates the accounts and settings that a cluster needs, and write its files.
 
     SOURCE is HOST:PORT, as the nodes reach it. The command needs no running node, and can be repeated. It never
@@ -140,11 +117,8 @@ def prepare_source(
     with needs_node_extra():
         from kingbus_node.jobs.changes.prepare import preparation
         from kingbus_node.jobs.changes.prepare.request import PrepareRequest
-    request = PrepareRequest(
-        server, candidates, mode, rejoin, user, admin_user, kubernetes, gtids, members, replicas, ignored_replicas,
-        job.directory,
-    )  # fmt: skip
-    with job.running(server) as context:
+    request = PrepareRequest(directory=job.directory, **options)
+    with job.running(request.source) as context:
         result = preparation.prepare_source(context, request)
         names, left = [str(one.address) for one in result.servers], list(result.work_left())
         commands = [] if job.dry_run or result.awaits_gtids else list(_next_commands(result))

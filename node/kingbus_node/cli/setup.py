@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import DIR, DIRECTORY
+from kingbus_node.cli.options import new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
@@ -41,15 +41,7 @@ if TYPE_CHECKING:
     show_default=True,
     help="The port on which the nodes serve replicas.",
 )
-@click.option(
-    "--to",
-    "directory",
-    default=DIRECTORY,
-    show_default=True,
-    metavar="DIR",
-    type=DIR,
-    help="The directory to write the files to, and in which `kingbus source prepare` has left its own.",
-)
+@new_directory_option("The directory to write the files to, and in which `kingbus source prepare` has left its own.")
 @click.option(
     "--copies", is_flag=True, expose_value=False, help="Has no effect: each host's directory is always whole."
 )

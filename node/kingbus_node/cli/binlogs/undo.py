@@ -6,7 +6,7 @@ import shlex
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -16,7 +16,6 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import ServerAddress, defaults_file_option, table_option
 from kingbus_node.cli.output import Format, output_option, print_data, printable
-from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.recovery.undo.run import UndoResult
@@ -53,17 +52,7 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 @output_option
 @with_client
 @with_job
-def undo(
-    job: JobOptions,
-    form: Format,
-    transactions: Sequence[str],
-    tables: Sequence[str],
-    source: Address | None,
-    skip_conflicts: bool,
-    save_dir: Path,
-    accept_cascades: bool,
-    batch_rows: int,
-) -> None:
+def undo(job: JobOptions, form: Format, tables: Sequence[str], **options: Any) -> None:  # noqa: ANN401
     """Take transactions back on the source, from the binlog alone. Later work survives.
 
     Name them as kingbus binlogs search does: by GTID, or by FILE:POSITION. A GTID set, or for MariaDB a range like
@@ -75,9 +64,9 @@ def undo(
     with needs_node_extra():
         from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
         from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest
-    request = UndoRequest(transactions, source, patterns, save_dir, batch_rows, skip_conflicts, accept_cascades)
+    request = UndoRequest(tables=patterns, **options)
     started = time.monotonic()
-    with job.running(source or "the source", script=form == "table") as context:
+    with job.running(request.source or "the source", script=form == "table") as context:
         try:
             result = undo_transactions(context, request)
         except TransactionNameError as error:
