@@ -31,7 +31,7 @@ from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
-from kingbus_node.util.waiting import polling, wait_until
+from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
 
@@ -449,6 +449,7 @@ def _await_long_writes(server: ManagedServer, seconds: float) -> str:
     """Give long write statements a moment to end, and describe those that have not. Waiting for them in SET read_only
     would stall all other writes.
     """
-    if wait_until(lambda: not server.long_writes(), seconds, _WRITES_POLL_INTERVAL):
-        return ""
-    return server.long_writes()
+    for _ in polling(seconds, _WRITES_POLL_INTERVAL):
+        if not (sessions := server.long_writes()):
+            break
+    return sessions
