@@ -64,7 +64,7 @@ class AdminServer:
         self._limiter = ConnectionLimiter()
         self._peers: Peers
         self._history = History()
-        self._queries = QueryHandlers(name, node, metrics, self._history, lambda: self._peers)
+        self._queries = QueryHandlers(node, metrics, self._history, lambda: self._peers)
         self._commands = CommandHandlers(node, commands, self._queries)
         self._verifier = VerifyHandler(node)
         self._loop: asyncio.AbstractEventLoop | None = None  # set while the server runs

@@ -325,16 +325,11 @@ class GtidSet(Gtids):
                 return False
         return True
 
-    def __le__(self, other: GtidSet) -> bool:
-        return other >= self
-
     def overlaps(self, other: GtidSet) -> bool:
         return bool(self & other)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, GtidSet) and self._sources == other._sources
-
-    __hash__ = None  # type: ignore[assignment]  # mutable
 
     # The operations that `binlog.executed` describes
 
@@ -359,7 +354,9 @@ class GtidSet(Gtids):
             yield name, f"{name}:{tag}:{first}" if tag else f"{name}:{first}"
 
     def written_by(self, server: str) -> GtidSet:
-        return self.only(parse_uuid(server))
+        uuid, out = parse_uuid(server), GtidSet()
+        out._sources = {source: numbers.copy() for source, numbers in self._sources.items() if source[0] == uuid}
+        return out
 
     def writers(self) -> set[str]:
         return {format_uuid(uuid) for uuid, _ in self._sources}
@@ -391,9 +388,3 @@ class GtidSet(Gtids):
         """Yield each source and its numbers, in printing order. The caller must not modify them."""
         for source in sorted(self._sources):
             yield source, self._sources[source]
-
-    def only(self, uuid: bytes) -> GtidSet:
-        """Return the GTIDs of one UUID, with all its tags."""
-        out = GtidSet()
-        out._sources = {s: intervals.copy() for s, intervals in self._sources.items() if s[0] == uuid}
-        return out

@@ -249,5 +249,3 @@ class MariadbState(Gtids):
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, MariadbState) and list(self) == list(other)
-
-    __hash__ = None  # type: ignore[assignment]  # mutable

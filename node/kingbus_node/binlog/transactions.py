@@ -165,11 +165,6 @@ class TransactionTracker:
         """Whether a transaction is open."""
         return self._state != _NONE
 
-    def reset(self) -> None:
-        """Discard the open transaction, after a disconnect."""
-        self._state = _NONE
-        self._carried = None
-
     def feed(self, buf: Buffer, events: Events) -> Boundaries:
         """Process the next block of `events` in `buf`. A BinlogError leaves the tracker unchanged."""
         checksummed, checksum = events.checksummed(buf, self.checksum)

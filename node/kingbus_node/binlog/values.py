@@ -286,8 +286,17 @@ class _JsonDocument:
         number: float = struct.unpack_from(_NUMBERS[kind], self._data, at)[0]
         return _finite(number)
 
-    def _opaque(self, kind: int, data: bytes) -> Value:
-        return _json_opaque(kind, data)
+    def _opaque(self, kind: int, data: bytes) -> str:
+        """Decode a value of an SQL type that JSON lacks."""
+        if kind == _T.DECIMAL:
+            return _decimal(data[2 : 2 + decimal_size(data[0], data[1])], data[0], data[1])
+        if kind not in (_T.DATE, _T.DATETIME, _T.TIMESTAMP, _T.TIME):
+            return _base64(data)
+        number = int.from_bytes(data, "little", signed=True)
+        whole, microseconds = divmod(abs(number), 1 << 24)
+        if kind == _T.DATE:
+            return _datetime(whole)[:10]
+        return f"{_sign(number) + _time(whole) if kind == _T.TIME else _datetime(whole)}.{microseconds:06}"
 
     def _container(self, start: int, width: int, *, has_keys: bool) -> Value:
         """Decode: the count, the size, an (offset, u16 length) for each key, and a (type, offset) for each value."""
@@ -319,19 +328,6 @@ class _JsonDocument:
         raise ValueError("a length in the document does not end")
 
 
-def _json_opaque(kind: int, data: bytes) -> str:
-    """Decode a value of an SQL type that JSON lacks."""
-    if kind == _T.DECIMAL:
-        return _decimal(data[2 : 2 + decimal_size(data[0], data[1])], data[0], data[1])
-    if kind not in (_T.DATE, _T.DATETIME, _T.TIMESTAMP, _T.TIME):
-        return _base64(data)
-    number = int.from_bytes(data, "little", signed=True)
-    whole, microseconds = divmod(abs(number), 1 << 24)
-    if kind == _T.DATE:
-        return _datetime(whole)[:10]
-    return f"{_sign(number) + _time(whole) if kind == _T.TIME else _datetime(whole)}.{microseconds:06}"
-
-
 def json_text(data: bytes, *, marks_doubles: bool = True) -> str:
     """Return a binary JSON document exactly as MySQL prints it. Early releases of 5.7 print the double 1.0 as 1."""
     return _printed(_PrintableDocument(data).value(data[0], 1) if data else None, ".0" if marks_doubles else "")
@@ -354,12 +350,12 @@ class _Digits(str):
 class _PrintableDocument(_JsonDocument):
     has_opaque = False
 
-    def _opaque(self, kind: int, data: bytes) -> Value:
+    def _opaque(self, kind: int, data: bytes) -> str:
         self.has_opaque = True
         if kind == _T.DECIMAL:
-            return _Digits(_json_opaque(kind, data))
+            return _Digits(super()._opaque(kind, data))
         if kind in (_T.DATE, _T.DATETIME, _T.TIMESTAMP, _T.TIME):
-            return _json_opaque(kind, data)
+            return super()._opaque(kind, data)
         if kind == _T.VAR_STRING:
             return _text(data, None)
         return f"base64:type{kind}:{base64.encodebytes(data).decode().strip()}"

@@ -10,7 +10,6 @@ from enum import StrEnum
 from typing import Final
 
 from kingbus_node.api.source import MissingTransactions
-from kingbus_node.dbserver.client.compression import UNCOMPRESSED
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.facts.binlog_retention import BinlogRetention
 from kingbus_node.source.batch import Batcher
@@ -18,6 +17,7 @@ from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.source.entry_builder import IngestCounters
 from kingbus_node.util.addresses import Address
+from kingbus_node.wire.compression import UNCOMPRESSED
 
 logger = logging.getLogger(__name__)
 

@@ -144,7 +144,7 @@ def test_membership(members: set[Member], member: Member) -> None:
     assert gtids.has(parse_uuid(uuid), number, tag) == (member in members)
     found = gtids.contains_each(parse_uuid(uuid), tag, np.arange(1, 32))
     assert found.tolist() == [(uuid, tag, n) in members for n in range(1, 32)]
-    assert members_of(gtids.only(parse_uuid(uuid))) == {m for m in members if m[0] == uuid}
+    assert members_of(gtids.written_by(uuid)) == {m for m in members if m[0] == uuid}
 
 
 def test_the_captured_dump_request_of_a_replica() -> None:

@@ -119,21 +119,6 @@ def test_each_event_is_assigned_to_its_transaction(flavor: Flavor, data: st.Data
 
 @FLAVORS
 @given(st.data(), st.integers(0, 400))
-def test_reset_discards_open_transaction(flavor: Flavor, data: st.DataObject, cut: int) -> None:
-    first, second = data.draw(streams(flavor)), data.draw(streams(flavor))
-    tracker = tracker_of(flavor)
-    kept = first.events[: cut % (len(first.events) + 1)]
-    block = make.block(kept)
-    tracker.feed(block.data, block.events)
-    tracker.reset()
-    assert not tracker.open
-    block = make.block(second.events)
-    found = tracker.feed(block.data, block.events)
-    assert list(zip(found.starts.tolist(), found.ends.tolist(), strict=True)) == second.transactions
-
-
-@FLAVORS
-@given(st.data(), st.integers(0, 400))
 def test_rejected_block_leaves_tracker_unchanged(flavor: Flavor, data: st.DataObject, cut: int) -> None:
     stream = data.draw(streams(flavor))
     at = cut % (len(stream.events) + 1)

@@ -135,7 +135,7 @@ class Source:
         end_position, self.position = self.position, middle
         yield self.entry([first, query], Flag.FIRST, start)
         if cancelled:
-            self.tracker.reset()
+            self.tracker = TransactionTracker(self.flavor, self.tracker.checksum)
             self.position, self.commits = start, commits
             yield CANCEL
         else:

@@ -12,10 +12,8 @@ from typing import Final
 
 from kingbus_node.dbserver.errors import Refused, StreamError
 from kingbus_node.wire.capabilities import Capability
-from kingbus_node.wire.compression import ZSTD_LEVEL, Algorithm, Compression
+from kingbus_node.wire.compression import UNCOMPRESSED, ZSTD_LEVEL, Algorithm, Compression
 from kingbus_node.wire.errors import MalformedError
-
-UNCOMPRESSED: Final = "uncompressed"
 
 FLAGS: Final = {Algorithm.ZLIB: Capability.COMPRESS, Algorithm.ZSTD: Capability.ZSTD_COMPRESSION}
 LEVEL: Final = bytes((ZSTD_LEVEL,))
