@@ -211,7 +211,13 @@ class Node:
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor.connections)
         disks = ClusterDisks(cluster, self._log, config.storage.min_free_bytes, has_archive=self._archive is not None)
         retention = RetentionController(
-            self._log, cluster, policy_of(config.storage), clock=self._ingest, readers=known, disks=disks, archive=self
+            self._log,
+            cluster,
+            policy_of(config.storage),
+            clock=self._ingest.source_clock,
+            readers=known,
+            disks=disks,
+            archive=self,
         )
         if self._archive is not None:
             from kingbus_node.admin.archive_bootstrap import Bootstrap
@@ -230,7 +236,9 @@ class Node:
             self._archiver.start()
         switcher = SourceSwitcher(live, self._log, cluster, self._ingest, self._supervisor.connections.replicas)
         filtered_users, table_filters = self._users_file.filtered_users, self._users_file.table_filters
-        recorder = FilteredRecorder(self._log, cluster, self._ingest.metadata, self._supervisor.connections)
+        recorder = FilteredRecorder(
+            self._log, cluster, self._ingest.metadata, self._supervisor.connections.take_filtered
+        )
         failover = FailoverController(live, self._log, cluster, self._ingest, switcher, filtered_users)
         errant_files = ErrantFiles(config, cluster, self._archive)
         healer = Healer(

@@ -21,9 +21,9 @@ _NOTHING_TO_KEEP = {
 
 
 def retention_controller(log, cluster, policy, interval=INTERVAL, **methods) -> RetentionController:
-    """Return a controller with no readers and no archive, except for the given `methods` of `retention.inputs`."""
+    """Return a controller with no readers and no archive, except for the given `methods` of its inputs."""
     assert methods.keys() <= _NOTHING_TO_KEEP.keys()
     inputs = SimpleNamespace(**_NOTHING_TO_KEEP | methods)
     return RetentionController(
-        log, cluster, policy, clock=inputs, readers=inputs, disks=inputs, archive=inputs, interval=interval
+        log, cluster, policy, clock=inputs.source_clock, readers=inputs, disks=inputs, archive=inputs, interval=interval
     )

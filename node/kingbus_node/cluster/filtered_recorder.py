@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
-from typing import Final, Protocol
+from collections.abc import Callable, Mapping
+from typing import Final
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
@@ -23,12 +23,7 @@ _INTERVAL: Final = 0.25
 _RETRY_INTERVAL: Final = 1.0
 _STOP_TIMEOUT: Final = 5.0
 
-
-class FilteredDumps(Protocol):
-    """The part of `serve.connections.ConnectionTable` that the recorder needs."""
-
-    def take_filtered(self, *, connected: bool) -> dict[str, str]:
-        """Return the user of each filtered replica that is new since the last call or, if asked, still connected."""
+TakeFiltered = Callable[[bool], dict[str, str]]  # `serve.connections.ConnectionTable.take_filtered`
 
 
 class FilteredRecorder(Background):
@@ -36,11 +31,11 @@ class FilteredRecorder(Background):
     refuses the request, so the replica waits for the next one.
     """
 
-    def __init__(self, log: ReadableLog, cluster: Cluster, metadata: MetadataWriter, dumps: FilteredDumps) -> None:
+    def __init__(self, log: ReadableLog, cluster: Cluster, metadata: MetadataWriter, take: TakeFiltered) -> None:
         self._log = log
         self._cluster = cluster
         self._metadata = metadata
-        self._dumps = dumps
+        self._take = take
         self._pending: dict[str, str] = {}  # the user of each replica
         super().__init__("filtered-replicas", _STOP_TIMEOUT)
         rpc.register(cluster, _RPC, self._handle)
@@ -55,7 +50,7 @@ class FilteredRecorder(Background):
         metadata = self._log.state.metadata
         # One that was forgotten while it is connected returns to the list, unless that would displace another.
         has_room = len(metadata.filtered_replicas) < MAX_RECORDED
-        found = self._dumps.take_filtered(connected=has_room)
+        found = self._take(has_room)
         self._pending = bounded(unrecorded(metadata, self._pending | found))
         if self._pending and self._send(self._pending):
             self._pending = {}

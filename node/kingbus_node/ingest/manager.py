@@ -279,7 +279,7 @@ class IngestManager:
         return None
 
     def ask_source(self, query: str, seconds: float) -> int | None:
-        """Answer a query of `serve.dump.replica_ahead.SourceQueries` with the log index to wait for: ``level`` to catch
+        """Answer a `serve.calls.SourceQuery` with the log index to wait for: ``level`` to catch
         up with the source, ``untold`` to record its unlogged GTIDs. Return None on a timeout or without a reader.
         """
         running = self._probe

@@ -82,7 +82,7 @@ class RetentionController(Background):
         self._log = log
         self._cluster = cluster
         self.policy = policy  # a reload replaces it
-        self._clock = clock
+        self._source_clock = clock
         self._readers = readers
         self._disks = disks
         self._archive = archive
@@ -122,7 +122,7 @@ class RetentionController(Background):
             if decision.cut is None:
                 return decision
             if policy.max_age is not None:
-                source_now = self._clock.source_clock(_CLOCK_TIMEOUT)
+                source_now = self._source_clock(_CLOCK_TIMEOUT)
                 segments = (
                     self._observed_ages(segments)
                     if source_now is None
@@ -294,7 +294,7 @@ class RetentionController(Background):
         last_error, queried = "", time.monotonic()
         while not self._stopping.wait(self._interval):
             if self._cluster.is_leader and time.monotonic() - queried >= CLOCK_INTERVAL:
-                self._clock.source_clock(_CLOCK_TIMEOUT)
+                self._source_clock(_CLOCK_TIMEOUT)
                 queried = time.monotonic()
             try:
                 self.run_once()

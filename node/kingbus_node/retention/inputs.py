@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, Protocol
 
 NO_ARCHIVE: Final = -1
 
-
-class SourceClock(Protocol):
-    """The source's clock, which confirms the age of a binlog."""
-
-    def source_clock(self, seconds: float, /) -> float | None:
-        """Query the source's time in Unix seconds. Return None if it does not respond within `seconds`."""
+SourceClock = Callable[[float], float | None]
+"""Queries the source's time in Unix seconds. Returns None if it does not respond within that many seconds."""
 
 
 class Archive(Protocol):

@@ -12,7 +12,8 @@ if TYPE_CHECKING:  # slow to import
     from kingbus_node.serve.passthrough.route import Route
 
 SourceQuery = Literal["level", "untold"]
-"""The `replica_ahead.SourceQueries`, by their names in the peer protocol: the catch-up index, and unlogged GTIDs."""
+"""By their names in the peer protocol: the log index at which the log has everything that the source has now, and the
+one by which it lists all GTIDs that the source counts as executed but never logged."""
 
 
 class WorkerCommands(Protocol):

@@ -299,7 +299,7 @@ class ConnectionTable:
                 if report.identity not in connected and (known is None or known.last_seen < report.last_seen):
                     self._record(report)
 
-    def take_filtered(self, *, connected: bool) -> dict[str, str]:
+    def take_filtered(self, connected: bool) -> dict[str, str]:
         """Return the user of each filtered replica that has connected since the last call, by identity. With
         `connected`, include those that still are.
         """

@@ -102,7 +102,7 @@ def _dump_settings(options: ServeOptions) -> DumpSettings:
 
 
 class Worker:
-    """A serve process. It implements `Child` and `WorkerCommands`, and `replica_ahead.SourceQueries` for its dumps."""
+    """A serve process. It implements `Child` and `WorkerCommands`."""
 
     def __init__(self, settings: WorkerSettings, core: ControlSocket) -> None:
         options = settings.options
@@ -288,19 +288,13 @@ class Worker:
         try:
             if self._stop_deadline is not None or self._lease_error() is not None:
                 raise shutting_down()
-            run_dump(request, info, channel, self._reader, self._dump_settings, self._registry, self)
+            run_dump(request, info, channel, self._reader, self._dump_settings, self._registry, self._ask_source)
         except MySQLError as exc:
             code, reason = exc.code, "" if isinstance(exc, NotServingError) else exc.message
             purged = isinstance(exc, BinlogsPurgedError)
             raise
         finally:
             self._core.notify(ConnectionTable.end_dump, info.connection_id, channel.sent_bytes, code, reason, purged)
-
-    def source_catch_up_index(self, seconds: float) -> int | None:
-        return self._ask_source("level", seconds)
-
-    def unlogged_changes(self, seconds: float) -> int | None:
-        return self._ask_source("untold", seconds)
 
     def _ask_source(self, query: SourceQuery, seconds: float) -> int | None:
         try:

@@ -31,7 +31,9 @@ class Leader:
     def __init__(self, source="uuid:source"):
         self.state = SimpleNamespace(metadata=Metadata(Metadata.source.to(StoredSource(identity=source))))
         self.connections, self.cluster = ConnectionTable(), Mock(is_leader=True)
-        self.recorder = FilteredRecorder(self, self.cluster, self, self.connections)
+        self.recorder = FilteredRecorder(
+            self, self.cluster, self, lambda connected: self.connections.take_filtered(connected)
+        )
 
     def commit(self, _term, make, _what):
         self.state.metadata |= make(self.state.metadata)

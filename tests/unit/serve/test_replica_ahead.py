@@ -29,13 +29,11 @@ class Source:
         self.index = index
         self.asked = 0
 
-    def source_catch_up_index(self, seconds: float) -> int | None:
+    def __call__(self, query: str, seconds: float) -> int | None:
+        assert query == "level"
         assert seconds > 0
         self.asked += 1
         return self.index
-
-    def unlogged_changes(self, seconds: float) -> int | None:
-        raise AssertionError(f"nobody asks for that within {seconds} s")
 
 
 @pytest.fixture

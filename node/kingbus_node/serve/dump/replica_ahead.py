@@ -16,20 +16,14 @@ the source. Error 1236 stops a replica permanently, which is right only if the d
 from __future__ import annotations
 
 import time
-from typing import Final, Protocol
+from collections.abc import Callable
+from typing import Final
 
+from kingbus_node.serve.calls import SourceQuery
 from kingbus_node.serve.dump.start import MaybeLateError
 
-
-class SourceQueries(Protocol):
-    """Queries to the source through the leader. Each returns None if there is no response within `seconds`."""
-
-    def source_catch_up_index(self, seconds: float) -> int | None:
-        """Return the log index at which the log has everything that the source has now."""
-
-    def unlogged_changes(self, seconds: float) -> int | None:
-        """Return the log index by which the log lists all GTIDs that the source counts as executed but never logged."""
-
+AskSource = Callable[[SourceQuery, float], int | None]
+"""Asks the source through the leader, and returns a log index, or None without a response within that many seconds."""
 
 _FIRST_QUERY_DELAY: Final = 0.25
 _QUERY_INTERVAL: Final = 1.0
@@ -38,7 +32,7 @@ _QUERY_INTERVAL: Final = 1.0
 class ReplicaAheadPolicy:
     """Decides whether a replica that asks for data which this node lacks should wait, reconnect or be refused."""
 
-    def __init__(self, timeout: float, source: SourceQueries | None) -> None:
+    def __init__(self, timeout: float, source: AskSource | None) -> None:
         """`timeout` is in seconds. `source` is None if there is no source to ask."""
         now = time.monotonic()
         self._deadline = now + timeout
@@ -62,7 +56,7 @@ class ReplicaAheadPolicy:
         if self._source is None or self._catch_up_index is not None:
             return remaining
         if now >= self._next_query:
-            self._catch_up_index = self._source.source_catch_up_index(remaining)
+            self._catch_up_index = self._source("level", remaining)
             self._next_query = time.monotonic() + _QUERY_INTERVAL
             return 0
         return min(remaining, self._next_query - now)

@@ -72,7 +72,7 @@ from kingbus_node.serve.dump.refusals import (
     user_changed,
 )
 from kingbus_node.serve.dump.registry import Registry
-from kingbus_node.serve.dump.replica_ahead import ReplicaAheadPolicy, SourceQueries
+from kingbus_node.serve.dump.replica_ahead import AskSource, ReplicaAheadPolicy
 from kingbus_node.serve.dump.rewrite_options import choose_rewriter
 from kingbus_node.serve.dump.rewriting import Rewriting
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
@@ -135,7 +135,7 @@ def run_dump(
     reader: LogReader,
     settings: DumpSettings,
     registry: Registry,
-    source: SourceQueries | None = None,
+    source: AskSource | None = None,
 ) -> None:
     """Stream events until the client disconnects or the dump is stopped. The connection cannot be reused.
 
@@ -164,7 +164,7 @@ class _Stream:
     """Sends the events of one binlog dump, from finding its start to its end. Used by the connection's thread only."""
 
     def __init__(
-        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: SourceQueries | None, registry: Registry
+        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskSource | None, registry: Registry
     ) -> None:
         request, info = dump.request, dump.info
         flavor = reader.state().flavor
@@ -273,7 +273,7 @@ class _Stream:
         if self._source is None or not self._dump.by_gtid:
             return
         deadline = time.monotonic() + _UNLOGGED_TIMEOUT
-        index = self._source.unlogged_changes(_UNLOGGED_TIMEOUT) or 0
+        index = self._source("untold", _UNLOGGED_TIMEOUT) or 0
         while self._reader.visible_index < index and (remaining := deadline - time.monotonic()) > 0:
             self._dump.wakeup.clear()
             if self._reader.visible_index < index and not self._wait(remaining):
