@@ -83,7 +83,7 @@ def _bootstrap(cluster: Cluster, others: Sequence[str]) -> None:
     for address in others:
         while True:
             try:
-                cluster.add_member(address, address, deadline=deadline)
+                cluster.membership.add(address, address, deadline=deadline)
                 break
             except ConsensusError:
                 if time.monotonic() > deadline:

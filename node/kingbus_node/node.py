@@ -357,7 +357,7 @@ class Node:
             return
         if cluster.is_leader and not self._is_deleted:  # a successor would make commits wait again
             try:
-                name = cluster.transfer(None, time.monotonic() + _TRANSFER_TIMEOUT)
+                name = cluster.membership.transfer(None, time.monotonic() + _TRANSFER_TIMEOUT)
                 logger.info("transferred leadership to %s", name)
             except ConsensusError as error:
                 logger.warning("cannot transfer leadership: %s", error)

@@ -337,17 +337,19 @@ class AdminCommands:
             raise CommandRejected(f"address: {error}", Rejection.INVALID) from error
         if not parsed.port:
             raise CommandRejected(f"address: {address} has no port", Rejection.INVALID)
-        self._cluster.add_member(name or str(parsed), str(parsed), role=role, priority=priority, deadline=_deadline())
+        self._cluster.membership.add(
+            name or str(parsed), str(parsed), role=role, priority=priority, deadline=_deadline()
+        )
 
     @_on_leader("remove_member")
     def remove_member(self, name: str) -> None:
         """Remove a member by name or address, and wait for the commit."""
-        self._cluster.remove_member(name, _deadline())
+        self._cluster.membership.remove(name, _deadline())
 
     @_on_leader("transfer")
     def transfer(self, to: str | None) -> str:
         """Transfer the leadership and return the new leader's name."""
-        return self._cluster.transfer(to, _deadline())
+        return self._cluster.membership.transfer(to, _deadline())
 
     # -- the binlogs
 

@@ -31,7 +31,7 @@ from kingbus_node.cluster.journal import Journal
 from kingbus_node.cluster.leader_term import CommitListener, LeaderTerm, LeaderTermTracker, TermListener
 from kingbus_node.cluster.log_transfer import STREAM, SegmentServer
 from kingbus_node.cluster.loop import Loop
-from kingbus_node.cluster.members import MemberKind, MemberStatus, MemberTable
+from kingbus_node.cluster.members import MemberStatus, MemberTable
 from kingbus_node.cluster.membership import Membership
 from kingbus_node.cluster.options import POSITIONS, ClusterOptions
 from kingbus_node.cluster.repair import Repairer
@@ -116,8 +116,8 @@ class Cluster:
         )
         self._table = MemberTable(self._loop, terms)
         listens = listening is not None
-        self._membership = Membership(self._loop, self._terms, self._table, self._transport, listens=listens)
-        self.bootstrapper = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
+        self.membership = Membership(self._loop, self._terms, self._table, self._transport, listens=listens)
+        self.bootstrapper = Bootstrapper(self._loop, journal, self._terms, self.membership, self.listens_at)
         self.repairer = Repairer(log, journal, self._loop, self._table, self.open_stream, on_corruption)
         journal.on_corruption = self.repairer.report
         log.on_corruption = self.repairer.on_read_error
@@ -284,22 +284,11 @@ class Cluster:
         if addresses != self._settings.not_preferred:
             self._inbox.post(lambda: setattr(self._settings, "not_preferred", addresses))
 
-    # Membership: see `Membership` for the commands
+    # The members. `membership` has the commands
 
     def members(self) -> list[MemberStatus]:
         """Return the members, including learners, sorted by address."""
         return self._table.members()
-
-    def add_member(
-        self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float
-    ) -> None:
-        self._membership.add(name, address, role, priority, deadline)
-
-    def remove_member(self, name: str, deadline: float) -> None:
-        self._membership.remove(name, deadline)
-
-    def transfer(self, name: str | None, deadline: float) -> str:
-        return self._membership.transfer(name, deadline)
 
     def info_of(self, name: str) -> Mapping[str, str]:
         """Return the `ClusterOptions.info` from the last greeting of this member (name or address); empty if none."""

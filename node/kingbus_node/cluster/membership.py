@@ -26,7 +26,7 @@ class Membership:
         self._loop, self._terms = loop, terms
         self._table, self._transport, self._listens = table, transport, listens
 
-    def add(self, name: str, address: str, role: MemberKind, priority: int, deadline: float) -> None:
+    def add(self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float) -> None:
         """Add a member, and return once the change is committed. Raises ValueError for an invalid `address`.
 
         A voter joins as a learner, and is promoted when it has caught up (`MemberStatus.joining`). The second voter is

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
@@ -101,6 +102,14 @@ def call_leader(
     if leader is None:
         raise RpcError("there is no leader now")
     return call(cluster, leader, kind, request, timeout, is_cancelled)
+
+
+def call_others(cluster: Cluster, kind: str, request: object, timeout: float) -> Iterator[object]:
+    """Like `call`, to each other member that is reachable. Yield the responses of those that respond."""
+    for member in cluster.members():
+        if member.reachable and member.address != cluster.address:
+            with contextlib.suppress(RpcError):
+                yield call(cluster, member, kind, request, timeout)
 
 
 def register(cluster: Cluster, kind: str, handler: Callable[[object], object]) -> None:

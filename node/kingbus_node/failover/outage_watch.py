@@ -142,7 +142,7 @@ class OutageWatch:
         logger.warning("cannot reach %s, but node %s can: transferring the leadership there", source, voter.name)
         own = self._cluster.address
         self._topology.record(leader_term, lambda old: Metadata.cut_off_nodes.to(sorted({*old.cut_off_nodes, own})))
-        self._cluster.transfer(voter.name, time.monotonic() + _TRANSFER_TIMEOUT)
+        self._cluster.membership.transfer(voter.name, time.monotonic() + _TRANSFER_TIMEOUT)
 
     def _recheck_nodes(self, leader_term: LeaderTerm) -> None:
         """Keep a node's priority from making it the leader again until it reaches the source."""

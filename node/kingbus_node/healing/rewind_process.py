@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import time
 from collections.abc import Callable
@@ -51,12 +50,11 @@ class NodeServices:
 
     def forget(self, replica: str) -> bool:
         """Forget a disconnected replica on every node. Return whether any of them knew it."""
-        known = [self.replicas.forget(replica)]
-        for member in self._cluster.members():
-            if member.reachable and member.address != self._cluster.address:
-                with contextlib.suppress(rpc.RpcError):  # that node forgets it after keep_for_replicas_for
-                    known.append(rpc.call(self._cluster, member, _FORGET_RPC, replica, _RPC_TIMEOUT) is True)
-        return any(known)
+        # A node that does not respond forgets it after keep_for_replicas_for.
+        return True in [
+            self.replicas.forget(replica),
+            *rpc.call_others(self._cluster, _FORGET_RPC, replica, _RPC_TIMEOUT),
+        ]
 
 
 class RewindProcess:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 from kingbus_node.cluster import rpc
@@ -26,9 +24,8 @@ class KnownReplicas:
 
     def __init__(self, path: Path, log: Log, cluster: Cluster, connections: ConnectionTable) -> None:
         self._log = log
-        self._cluster = cluster
         self._connections = connections
-        self.file = ReplicaHistory(path, connections, self._fetch_from_peers)
+        self.file = ReplicaHistory(path, connections, lambda: rpc.call_others(cluster, _RPC, None, _RPC_TIMEOUT))
         self.required_indexes = RequiredIndexes(cluster, lambda: [report.index for report in connections.replicas()])
         rpc.register(cluster, _RPC, lambda _: self.file.export())
 
@@ -46,10 +43,3 @@ class KnownReplicas:
         return resumable_readers(
             self.disconnected_replicas(), self._connections.replicas(), self._log.state.first_index, time.time()
         )
-
-    def _fetch_from_peers(self) -> Iterator[object]:
-        """Yield the replica records of the other reachable nodes."""
-        for member in self._cluster.members():
-            if member.reachable and member.address != self._cluster.address:
-                with contextlib.suppress(rpc.RpcError):
-                    yield rpc.call(self._cluster, member, _RPC, None, _RPC_TIMEOUT)

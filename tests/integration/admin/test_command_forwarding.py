@@ -134,7 +134,7 @@ def test_waiting_for_hung_leader_ends_when_leader_changes(kitchens: list[Kitchen
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(follower.forward, follower.bake, ["bread"])
         assert received.wait(30)
-        leader.node.cluster.transfer(third.node.name, new_deadline())
+        leader.node.cluster.membership.transfer(third.node.name, new_deadline())
         with pytest.raises(CommandRejected, match="may have taken effect"):
             answer.result(30)
 

@@ -40,7 +40,7 @@ def test_node_added_to_another_cluster_is_suspended(lab: Lab) -> None:
     first = lab.add(lab.network.add_proxy()).start()
     second = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
     first.cluster.bootstrapper.bootstrap(cluster_id="theirs", deadline=new_deadline())
-    first.cluster.add_member(second.name, second.address, role="learner", deadline=new_deadline())
+    first.cluster.membership.add(second.name, second.address, role="learner", deadline=new_deadline())
 
     wait_until(
         lambda: second.cluster.cluster_id == "theirs", TIMEOUT, "it has come into the other cluster", interval=0.005

@@ -171,14 +171,14 @@ def test_leadership_transfer(lab: Lab) -> None:
     old = lab.write("before")
     lab.settle()
     target = next(node for node in nodes if node is not old)
-    assert old.cluster.transfer(target.name, new_deadline()) == target.name
+    assert old.cluster.membership.transfer(target.name, new_deadline()) == target.name
     assert lab.leader() is target
     assert not old.cluster.is_leader
     with pytest.raises(NotLeaderError):
-        old.cluster.transfer(None, new_deadline())
+        old.cluster.membership.transfer(None, new_deadline())
     with pytest.raises(ChangeRefusedError, match="there is no member nobody"):
-        target.cluster.transfer("nobody", new_deadline())
-    again = target.cluster.transfer(None, new_deadline())
+        target.cluster.membership.transfer("nobody", new_deadline())
+    again = target.cluster.membership.transfer(None, new_deadline())
     assert again in {node.name for node in nodes} - {target.name}
     lab.write("after")
     lab.check_equal()
@@ -191,9 +191,9 @@ def test_proposal_from_old_term_is_refused_after_reelection(lab: Lab) -> None:
     leader_term = leader.cluster.leader_term()
     other = next(node for node in nodes if node is not leader)
     lab.settle()
-    leader.cluster.transfer(other.name, new_deadline())
+    leader.cluster.membership.transfer(other.name, new_deadline())
     wait_until(lambda: other.ready, TIMEOUT, "the other one to lead", interval=0.005)
-    other.cluster.transfer(leader.name, new_deadline())
+    other.cluster.membership.transfer(leader.name, new_deadline())
     wait_until(lambda: leader.cluster.is_leader, TIMEOUT, "the first to lead again", interval=0.005)
     with pytest.raises(NotLeaderError):
         leader_term.propose([note("late")])
@@ -210,12 +210,12 @@ def test_suspended_leader_transfers_leadership_until_resumed(lab: Lab) -> None:
     new = lab.write("after")
     assert new is not old
     with pytest.raises((ChangeRefusedError, NotLeaderError)):
-        new.cluster.transfer(old.name, new_deadline())
+        new.cluster.membership.transfer(old.name, new_deadline())
     old.cluster.suspend(None)
     wait_until(lambda: old.cluster.suspended is None, TIMEOUT, "it may lead again", interval=0.005)
     leader = lab.write("ready")
     if leader is not old:
-        assert leader.cluster.transfer(old.name, new_deadline()) == old.name
+        assert leader.cluster.membership.transfer(old.name, new_deadline()) == old.name
 
 
 def test_priority_of_a_node_that_cannot_reach_the_source_is_ignored(lab):
@@ -230,7 +230,7 @@ def test_priority_of_a_node_that_cannot_reach_the_source_is_ignored(lab):
     def has_moved_up_to_middle():
         if high.cluster.is_leader:
             with contextlib.suppress(ConsensusError):
-                high.cluster.transfer(low.name, new_deadline())
+                high.cluster.membership.transfer(low.name, new_deadline())
         return middle.cluster.is_leader
 
     wait_until(has_moved_up_to_middle, TIMEOUT, "the next priority to lead")
@@ -272,17 +272,17 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     lab.write(*(f"alone {number}" for number in range(50)), size=1000)
     joining = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     for node in joining:
-        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+        first.cluster.membership.add(node.name, node.address, deadline=new_deadline())
     wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "both vote", interval=0.005)
     lab.write("together")
     lab.check_equal()
     assert [m.role for m in joining[1].cluster.members()] == ["voter"] * 3
     with pytest.raises(ChangeRefusedError, match="is already a member"):
-        first.cluster.add_member(joining[0].name, joining[0].address, deadline=new_deadline())
+        first.cluster.membership.add(joining[0].name, joining[0].address, deadline=new_deadline())
     with pytest.raises(ChangeRefusedError, match="there is no member nobody"):
-        first.cluster.remove_member("nobody", new_deadline())
+        first.cluster.membership.remove("nobody", new_deadline())
     leader = lab.leader()
-    leader.cluster.remove_member(first.name, new_deadline())  # perhaps the leader itself
+    leader.cluster.membership.remove(first.name, new_deadline())  # perhaps the leader itself
     remaining = lab.leader(joining)
     assert {m.name for m in remaining.cluster.members()} == {node.name for node in joining}
     term = remaining.cluster.term
@@ -328,7 +328,7 @@ def test_node_added_after_purge_starts_at_oldest_file(lab: Lab) -> None:
     assert leader.log.first_index > 1
     address = lab.network.add_proxy()
     node = lab.add(address).start()
-    leader.cluster.add_member(node.name, address, deadline=new_deadline())
+    leader.cluster.membership.add(node.name, address, deadline=new_deadline())
     wait_until(
         lambda: [m.match for m in leader.cluster.members()] == [leader.log.last_index] * 2,
         TIMEOUT,
@@ -374,7 +374,7 @@ def test_followers_learn_of_commit_before_next_heartbeat(lab: Lab) -> None:
     for _ in range(2):
         address = lab.network.add_proxy()
         node = lab.add(address).start()
-        leader.cluster.add_member(node.name, address, role="learner", deadline=new_deadline())
+        leader.cluster.membership.add(node.name, address, role="learner", deadline=new_deadline())
     lab.write("start")
     lab.settle()
     delays = []

@@ -129,7 +129,7 @@ def test_a_new_node_joins_after_purges(lab: Lab, caplog: pytest.LogCaptureFixtur
     cluster.purge(6)
     address = lab.network.add_proxy()
     node = lab.add(address, copy_behind=10, election_timeout=ELECTION_TIMEOUT).start()
-    cluster.leader.cluster.add_member(node.name, address, deadline=new_deadline())
+    cluster.leader.cluster.membership.add(node.name, address, deadline=new_deadline())
     cluster.write_files(1)
     wait_until(lambda: node.log.last_index > 0, TIMEOUT, "it has a log", interval=0.005)
     cluster.assert_same_files(node)

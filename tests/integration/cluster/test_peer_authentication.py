@@ -310,7 +310,7 @@ def test_a_certificate_that_does_not_cover_the_address_is_refused(
             "certificate is for 10.9.9.9, node-3.example, expected one for 127.0.0.1" if fault == "another host" else ""
         )
         with pytest.raises(ChangeRefusedError, match=f"cannot add {untrusted.address}: .*{why}"):
-            leader.cluster.add_member(untrusted.name, untrusted.address, role="learner", deadline=new_deadline())
+            leader.cluster.membership.add(untrusted.name, untrusted.address, role="learner", deadline=new_deadline())
     assert len(leader.cluster.members()) == 2
     assert untrusted.log.last_index == 0
     untrusted.stop()

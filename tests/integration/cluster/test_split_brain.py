@@ -39,7 +39,7 @@ def grow_cluster(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
     first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("one")
     for node in others:
-        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+        first.cluster.membership.add(node.name, node.address, deadline=new_deadline())
     wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005)
     lab.write("two")
     lab.settle()
@@ -122,9 +122,9 @@ def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
     first, second = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
     first.cluster.bootstrapper.bootstrap(deadline=new_deadline())
     lab.write("one")
-    first.cluster.add_member(second.name, second.address, deadline=new_deadline())
+    first.cluster.membership.add(second.name, second.address, deadline=new_deadline())
     lab.settle()
-    first.cluster.add_member(
+    first.cluster.membership.add(
         "third", (third := lab.add(lab.network.add_proxy()).start()).address, deadline=new_deadline()
     )
     wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "both vote", interval=0.005)
@@ -146,7 +146,7 @@ def test_leader_work_starts_with_the_expected_voters(lab: Lab) -> None:
     )
     first.cluster.bootstrapper.bootstrap(voters=3, deadline=new_deadline())
     for node in nodes[1:]:
-        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+        first.cluster.membership.add(node.name, node.address, deadline=new_deadline())
     wait_until(lambda: bool(voter_counts), TIMEOUT, "the work to begin", interval=0.005)
     assert voter_counts == [3]
     first.stop()
@@ -207,7 +207,7 @@ def test_restored_single_voter_copy_discards_its_diverged_log(lab: Lab, tmp_path
     others = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     lab.leader()
     for node in others:
-        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+        first.cluster.membership.add(node.name, node.address, deadline=new_deadline())
     wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005)
     lab.write("two", "three")
     lab.settle()
@@ -264,7 +264,7 @@ def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
         assert seen == []
     victim.stop()
     with pytest.raises(QuorumLossError):
-        leader.cluster.remove_member(other.name, new_deadline())
+        leader.cluster.membership.remove(other.name, new_deadline())
 
 
 def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
@@ -281,17 +281,17 @@ def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
     assert first.cluster.bootstrapper.force_new_cluster(new_deadline()).cluster_id == first.cluster.cluster_id != old
     lab.write("on with what is here")
     second.start()
-    first.cluster.add_member(second.name, second.address, deadline=new_deadline())
+    first.cluster.membership.add(second.name, second.address, deadline=new_deadline())
     third.start()  # it returns after all, still with the old cluster ID
     with pytest.raises(ChangeRefusedError, match=f"belongs to cluster {old}"):
-        first.cluster.add_member(third.name, third.address, deadline=new_deadline())
+        first.cluster.membership.add(third.name, third.address, deadline=new_deadline())
     lab.settle(first, second)
     assert notes(second.log) == ["one", "two", "on with what is here"]
     assert third.cluster.leader is None
     third.stop()
     third.lose_disk()
     third.start()
-    first.cluster.add_member(third.name, third.address, deadline=new_deadline())
+    first.cluster.membership.add(third.name, third.address, deadline=new_deadline())
     wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005)
     lab.check_equal()
 
@@ -312,7 +312,7 @@ def test_add_member_refusal_gives_the_reason(lab: Lab) -> None:
     }
     for address, why in refusals.items():
         with pytest.raises(ChangeRefusedError, match=why):
-            first.cluster.add_member("", address, deadline=new_deadline())
+            first.cluster.membership.add("", address, deadline=new_deadline())
     assert len(first.cluster.members()) == 1
 
 
@@ -330,7 +330,7 @@ def test_remove_member_refuses_ambiguous_name(lab: Lab) -> None:
         interval=0.005,
     )
     with pytest.raises(ChangeRefusedError, match=f"2 members are named {other.name}: use an address"):
-        leader.cluster.remove_member(other.name, new_deadline())
+        leader.cluster.membership.remove(other.name, new_deadline())
     assert len(leader.cluster.members()) == 3
 
 
@@ -342,7 +342,7 @@ def test_add_member_refuses_copy_of_a_members_data(lab: Lab) -> None:
     second.start()
     clone.start()
     with pytest.raises(ChangeRefusedError, match=f"has a copy of the data directory of {second.name}"):
-        lab.leader([first, second]).cluster.add_member("clone", clone.address, deadline=new_deadline())
+        lab.leader([first, second]).cluster.membership.add("clone", clone.address, deadline=new_deadline())
 
 
 def test_bootstrap_is_idempotent_and_checks_incarnation(lab: Lab) -> None:

@@ -26,7 +26,7 @@ def start_three(lab: Lab) -> list[Node]:
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=1.0).start() for _ in range(3)]
     nodes[0].cluster.bootstrapper.bootstrap(deadline=new_deadline())
     for node in nodes[1:]:
-        nodes[0].cluster.add_member(node.name, node.address, deadline=new_deadline())
+        nodes[0].cluster.membership.add(node.name, node.address, deadline=new_deadline())
     wait_until(
         lambda: [m.role for m in nodes[0].cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005
     )
@@ -73,7 +73,7 @@ def test_removed_members_restored_from_copies_form_no_quorum(lab: Lab, tmp_path:
     lab.write("more")
     lab.settle()
     for node in (third, second):
-        lab.leader().cluster.remove_member(node.name, new_deadline())
+        lab.leader().cluster.membership.remove(node.name, new_deadline())
         node.stop()
     lab.write("ACKNOWLEDGED")
     first.stop()
@@ -104,7 +104,7 @@ def test_removed_node_says_so_and_does_not_suggest_a_new_cluster(lab: Lab, is_le
     nodes = start_three(lab)
     leader = lab.leader()
     removed = leader if is_leader else next(node for node in nodes if node is not leader)
-    leader.cluster.remove_member(removed.name, new_deadline())
+    leader.cluster.membership.remove(removed.name, new_deadline())
     advice = "this node was removed from its cluster, or replaced. Stop it, or run `kingbus members add` on a member"
     wait_until(lambda: removed.cluster.waiting_for == advice, TIMEOUT, "it to say so")
     removed.stop()
@@ -159,7 +159,7 @@ def test_restored_only_voter_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
     lab.write("old")
     copy = image(first, tmp_path)
     lab.leader()
-    first.cluster.add_member(second.name, second.address, deadline=new_deadline())
+    first.cluster.membership.add(second.name, second.address, deadline=new_deadline())
     lab.write("new")
     index = first.log.last_index
     wait_until(

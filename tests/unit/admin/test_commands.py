@@ -69,6 +69,7 @@ class Cluster:
 
     def __post_init__(self) -> None:
         self.current = FakeLeaderTerm(self, 7)
+        self.membership = self
 
     def leader_term(self) -> FakeLeaderTerm:
         if not self.leads:
@@ -103,13 +104,11 @@ class Cluster:
     def serve_streams(self, kind: str, handler: object) -> None:
         """Do nothing: these tests make no RPCs."""
 
-    def add_member(
-        self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float
-    ) -> None:
+    def add(self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float) -> None:
         assert deadline > time.monotonic()
         self._record("add", name, address, role, priority)
 
-    def remove_member(self, name: str, _deadline: float) -> None:
+    def remove(self, name: str, _deadline: float) -> None:
         self._record("remove", name)
 
     def transfer(self, name: str | None, _deadline: float) -> str:

@@ -125,7 +125,7 @@ def test_requested_suspension_is_not_a_warning(cluster: Cluster, caplog: pytest.
 def test_transfer_to_the_leader_succeeds_and_changes_nothing(cluster: Cluster) -> None:
     term = cluster.leader_term()
     for name in (cluster.name, cluster.address):
-        assert cluster.transfer(name, time.monotonic() + 30) == cluster.name
+        assert cluster.membership.transfer(name, time.monotonic() + 30) == cluster.name
     assert cluster.leader_term() is term
 
 

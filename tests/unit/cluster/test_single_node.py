@@ -269,7 +269,7 @@ def test_write_failure_during_membership_change_stops_consensus(
 
     monkeypatch.setattr(os, "pwritev", failing)
     with pytest.raises(ConsensusFailedError, match="Input/output error"):
-        consensus.add_member("b", other.address, role="learner", deadline=soon())
+        consensus.membership.add("b", other.address, role="learner", deadline=soon())
     wait_until(lambda: consensus.failure is not None, 30, "the consensus to end")
     assert not consensus.is_leader
     monkeypatch.undo()
