@@ -70,8 +70,8 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
 from kingbus_node.util import logging_setup
-from kingbus_node.util.limits import raise_open_file_limit
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
+from kingbus_node.util.startup import raise_open_file_limit
 from kingbus_node.util.systemd import sd_notify
 
 if TYPE_CHECKING:  # only a node with an archive imports these

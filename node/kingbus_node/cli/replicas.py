@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import click
 
@@ -113,38 +113,29 @@ def add(
     help="An option file with a login on the source and on --against, if that differs from --defaults-file.",
 )  # fmt: skip
 @click.option(
-    "--timeout", type=Duration(), metavar="DURATION", default="60s", show_default=True,
+    "--timeout", "patience", type=Duration(), metavar="DURATION", default="60s", show_default=True,
     help="How long to wait for a server to catch up, and for each table that is too busy.",
 )  # fmt: skip
 @click.option(
-    "--clear-mark", is_flag=True,
+    "--clear-mark", "clears_mark", is_flag=True,
     help="If the server is equal, remove the mark that keeps it from being a candidate or a donor.",
 )  # fmt: skip
 @output_option
 @with_client
 @with_job
-def verify(
-    job: JobOptions,
-    server: Address,
-    against: Address | None,
-    tables: Sequence[str],
-    source_defaults_file: Path | None,
-    timeout: float,
-    clear_mark: bool,
-    form: Format,
-) -> None:
+def verify(job: JobOptions, form: Format, server: Address, tables: Sequence[str], **options: Any) -> None:  # noqa: ANN401
     """Compare a running replica with the source: its rows, definitions and accounts.
 
     The command writes nothing, and holds up the source's writes to a table for at most a second at a time. It exits
     with 0 if the servers are equal, with 1 if they differ, and with 3 if it could not compare everything.
     """
-    if clear_mark and against is not None:
+    if options["clears_mark"] and options["against"] is not None:
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
     with needs_node_extra():
         from kingbus_node.cli.replicas_verify import EXIT_CODES, print_failure, print_verdict
         from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
         from kingbus_node.jobs.copies.verify.verdict import Outcome
-    request = VerifyReplicaRequest(server, against, tables, timeout, clear_mark, source_defaults_file)
+    request = VerifyReplicaRequest(server, patterns=tables, **options)
     try:
         with job.running(f"cannot compare {server}", again="Run the same command again") as context:
             result = verify_replica(context, request)

@@ -33,7 +33,7 @@ class ServerContext(ssl.SSLContext):
     fingerprint: bytes = b""
 
 
-class TlsContext:
+class TlsContext(ReloadingFile[ServerContext]):
     """The SSL context for new client connections, reloaded when its files change. Thread-safe.
 
     Client certificates are optional, but must be valid for `ca`.
@@ -41,19 +41,14 @@ class TlsContext:
 
     def __init__(self, certificate: Path, key: Path, ca: Path | None) -> None:
         """Load the files. Raises `TlsError`."""
-        self._files = (certificate, key) if ca is None else (certificate, key, ca)
-        self._context = ReloadingFile(
-            self._files, self._load, TlsError, "the certificate", logger, interval=_CHECK_SECONDS
-        )
+        self._certificate, self._key, self._ca = certificate, key, ca
+        files = (certificate, key) if ca is None else (certificate, key, ca)
+        super().__init__(files, self._create, TlsError, "the certificate", logger, interval=_CHECK_SECONDS)
 
-    def get(self) -> ServerContext:
-        """Return the current context. If changed files are unusable, log that and keep the previous context."""
-        return self._context.get()
-
-    def _load(self) -> ServerContext:
+    def _create(self) -> ServerContext:
         context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        certificate, key = self._files[:2]
+        certificate, key = self._certificate, self._key
         try:
             pem.load_certificate(context, certificate, key)
             if (leaf := _LEAF.search(pem.read_pem(certificate))) is not None:
@@ -62,11 +57,11 @@ class TlsContext:
             raise TlsError(
                 f"{certificate} and {key}: expected a certificate and its private key in PEM: {error}"
             ) from error
-        if len(self._files) == 3:
+        if self._ca is not None:
             try:
-                pem.load_ca(context, self._files[2])
+                pem.load_ca(context, self._ca)
             except (OSError, ValueError) as error:
-                raise TlsError(f"{self._files[2]}: expected CA certificates in PEM: {error}") from error
+                raise TlsError(f"{self._ca}: expected CA certificates in PEM: {error}") from error
             context.verify_mode = ssl.CERT_OPTIONAL
         return context
 

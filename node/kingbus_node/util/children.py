@@ -24,7 +24,7 @@ from typing import Any, Final, NoReturn, Protocol
 from kingbus_node.util import logging_setup
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket
-from kingbus_node.util.limits import raise_open_file_limit
+from kingbus_node.util.startup import raise_open_file_limit
 
 HEARTBEAT_SECONDS: Final = 1.0
 _KILL_MISSES: Final = 20

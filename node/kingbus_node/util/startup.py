@@ -1,10 +1,11 @@
-"""Keeps the start of a Kingbus process cheap. `make bench-startup` measures it."""
+"""Prepares a Kingbus process, and keeps its start cheap. `make bench-startup` measures it."""
 
 from __future__ import annotations
 
 import contextlib
 import gc
 import os
+import resource
 from collections.abc import Iterator
 
 
@@ -28,3 +29,10 @@ def loading_modules() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def raise_open_file_limit() -> None:
+    """Raise the open-file limit to the hard limit. The usual soft limit exists for programs that use select(2)."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft < hard:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

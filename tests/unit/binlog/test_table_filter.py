@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement
-from kingbus_node.binlog.filtering.errors import UnfilterableError
+from kingbus_node.binlog.errors import UnfilterableError
 from kingbus_node.binlog.filtering.statements import judge_statement
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import TableName

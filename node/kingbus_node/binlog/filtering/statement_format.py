@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
-from kingbus_node.binlog.filtering.errors import UnfilterableError
+from kingbus_node.binlog.errors import UnfilterableError
 from kingbus_node.binlog.filtering.references import named_tables, tokens_of
 from kingbus_node.binlog.filtering.tables import AllowedTables
 from kingbus_node.binlog.table_names import TableName

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 from kingbus_node.binlog.changed_tables import MAX_STATEMENT, ChangeParser, Statement
 from kingbus_node.binlog.collations import codec_of
-from kingbus_node.binlog.filtering.errors import UnfilterableError
+from kingbus_node.binlog.errors import UnfilterableError
 from kingbus_node.binlog.filtering.references import merged_tables, named_tables, without_tablespace
 from kingbus_node.binlog.filtering.statement_format import judge_change
 from kingbus_node.binlog.filtering.tables import AllowedTables

@@ -30,9 +30,8 @@ from typing import Final, TypeAlias
 
 from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventFlag, EventType, Flavor
-from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.errors import BinlogError, UnfilterableError
 from kingbus_node.binlog.event import gtid_text
-from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import (
     FLAGS_AT,
     UNCOMPRESSED_TYPES,

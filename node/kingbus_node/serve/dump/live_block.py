@@ -10,9 +10,8 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, EventType
-from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.errors import BinlogError, UnfilterableError
 from kingbus_node.binlog.event import MariadbGtidEvent, commit_time, mysql_gtid
-from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import head_of
 from kingbus_node.binlog.filtering.transactions import Rewriter, starts_transaction
 from kingbus_node.binlog.mariadb import MariadbGtid

@@ -10,7 +10,7 @@ import numpy as np
 
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import EventType
-from kingbus_node.binlog.filtering.errors import UnfilterableError
+from kingbus_node.binlog.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import Event, head_of, payload_events, prepared_xa_id, size_of
 from kingbus_node.binlog.filtering.transactions import ROLES, Plan, Rewriter, Role, control_statement
 from kingbus_node.store.errors import PurgedError

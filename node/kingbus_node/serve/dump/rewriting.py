@@ -14,9 +14,8 @@ from typing import Final, Protocol
 
 import numpy as np
 
-from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.errors import BinlogError, UnfilterableError
 from kingbus_node.binlog.event import gtid_text
-from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import Event, head_of, size_of
 from kingbus_node.binlog.filtering.transactions import ROLES, Fill, Plan, Rewriter, Role, Source
 from kingbus_node.binlog.scan import EVENT_AT
