@@ -449,6 +449,7 @@ def _await_long_writes(server: ManagedServer, seconds: float) -> str:
     """Give long write statements a moment to end, and describe those that have not. Waiting for them in SET read_only
     would stall all other writes.
     """
+    sessions = ""
     for _ in polling(seconds, _WRITES_POLL_INTERVAL):
         if not (sessions := server.long_writes()):
             break

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import threading
 
 
@@ -38,13 +37,6 @@ class Wakeup:
             os.eventfd_read(self._fd)
         # Reset after the read, so that any `set` which the flag suppresses precedes the waiter's check for work.
         self._is_set = False
-
-    def wait(self, timeout: float) -> None:
-        """Wait up to `timeout` seconds for the flag, then clear it."""
-        poll = select.poll()
-        poll.register(self._fd, select.POLLIN)
-        poll.poll(timeout * 1000)
-        self.clear()
 
     def close(self) -> None:
         with self._lock:
