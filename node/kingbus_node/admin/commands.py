@@ -40,8 +40,8 @@ from kingbus_node.source import settings
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import RetryLaterError
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, StoredSettings
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.tokens import TokenError, TokenFile
@@ -88,7 +88,7 @@ class AdminCommands:
     def __init__(
         self,
         live: LiveConfig,
-        log: ReadableLog,
+        log: Log,
         cluster: Cluster,
         ingest: IngestManager,
         retention: RetentionController,

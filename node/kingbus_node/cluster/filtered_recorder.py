@@ -12,7 +12,7 @@ from kingbus_node.cluster.filtered_replicas import MAX_RECORDED, bounded, unreco
 from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.log import Log
 from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ class FilteredRecorder(Background):
     refuses the request, so the replica waits for the next one.
     """
 
-    def __init__(self, log: ReadableLog, cluster: Cluster, metadata: MetadataWriter, take: TakeFiltered) -> None:
+    def __init__(self, log: Log, cluster: Cluster, metadata: MetadataWriter, take: TakeFiltered) -> None:
         self._log = log
         self._cluster = cluster
         self._metadata = metadata

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.store.entry import Entry, Kind, Meta
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata
-from kingbus_node.store.readable import ReadableLog
 
 _COMMIT_TIMEOUT = 10.0
 
@@ -26,7 +26,7 @@ _COMMIT_TIMEOUT = 10.0
 class MetadataWriter:
     """The writer of the cluster metadata. One per node; thread-safe."""
 
-    def __init__(self, log: ReadableLog) -> None:
+    def __init__(self, log: Log) -> None:
         self._log = log
         self._lock = threading.Lock()
 

@@ -59,8 +59,8 @@ from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutcomeUnknownError
 from kingbus_node.source.settings import first_endpoint
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, Promotion
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -79,7 +79,7 @@ class FailoverController:
     def __init__(
         self,
         live: LiveConfig,
-        log: ReadableLog,
+        log: Log,
         cluster: Cluster,
         ingest: IngestManager,
         switcher: SourceSwitcher,

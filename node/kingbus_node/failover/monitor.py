@@ -25,7 +25,7 @@ from kingbus_node.dbserver.managed.requirements import RunByOthers
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.source.settings import poller_must_reconnect
-from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -109,7 +109,7 @@ class _Poller:
         self,
         endpoint: Address,
         settings: SourceSettings,
-        log: ReadableLog,
+        log: Log,
         may_change: MayChange,
         is_comparable: IsComparable,
     ) -> None:
@@ -235,9 +235,7 @@ def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSet
 class ServerMonitor:
     """The pollers of all managed servers. Any thread may read `polls`. Call `close` once."""
 
-    def __init__(
-        self, settings: SourceSettings, log: ReadableLog, may_change: MayChange, is_comparable: IsComparable
-    ) -> None:
+    def __init__(self, settings: SourceSettings, log: Log, may_change: MayChange, is_comparable: IsComparable) -> None:
         """Start polling ``settings.servers``."""
         self._start = partial(_Poller, log=log, may_change=may_change, is_comparable=is_comparable)
         self._pollers: Mapping[Address, _Poller] = {}

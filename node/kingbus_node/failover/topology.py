@@ -31,8 +31,8 @@ from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import first_endpoint, managed_settings
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, Writable
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -55,7 +55,7 @@ class Topology:
     def __init__(
         self,
         live: LiveConfig,
-        log: ReadableLog,
+        log: Log,
         cluster: Cluster,
         ingest: IngestManager,
         filtered_users: Callable[[], Collection[str]],

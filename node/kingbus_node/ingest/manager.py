@@ -68,8 +68,8 @@ from kingbus_node.source.settings import (
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Kind
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.backoff import Backoff
 
@@ -122,7 +122,7 @@ class IngestManager:
     def __init__(
         self,
         live: LiveConfig,
-        log: ReadableLog,
+        log: Log,
         cluster: Cluster,
         lend: Callable[[LeaderTerm, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,

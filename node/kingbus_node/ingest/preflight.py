@@ -20,7 +20,7 @@ from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_re
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_reuse import find_reused_gtid
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -75,7 +75,7 @@ def _query_server(
         return with_purged(connection, info, ExtraDumps(endpoint, settings))
 
 
-def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, result: Preflight) -> str:
+def check_gtid_reuse(log: Log, settings: SourceSettings, result: Preflight) -> str:
     """Return a GTID of the log that a MySQL server has reused; '' if none is found."""
     if result.info.flavor is not Flavor.MYSQL:
         return ""

@@ -36,8 +36,8 @@ from kingbus_node.source.reader import HEARTBEAT, SourceReader
 from kingbus_node.source.refusals import login_advice
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_source_variables, utc_offset
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
@@ -93,7 +93,7 @@ class SourcePoll:
         self,
         settings: SourceSettings,
         replica: ReplicaIdentity,
-        log: ReadableLog,
+        log: Log,
         propose: Callable[[Change, float], object],
         marks: DumpMarks,
         commits: Callable[[Address], CommitProgress | None],

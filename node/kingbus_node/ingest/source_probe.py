@@ -40,8 +40,8 @@ from kingbus_node.dbserver.negotiation import read_clock_offset
 from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForgottenDomain
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
@@ -57,7 +57,7 @@ _POLL_INTERVAL: Final = 0.01
 class SourceProbe:
     """A second connection to the source of a `SourceReader`, for queries. Thread-safe; call `close` once."""
 
-    def __init__(self, settings: SourceSettings, tracker: StatusTracker, log: ReadableLog) -> None:
+    def __init__(self, settings: SourceSettings, tracker: StatusTracker, log: Log) -> None:
         """`tracker`: that of the reader that replicates into `log` with `settings`. The first query connects."""
         self._settings = settings
         self._tracker = tracker

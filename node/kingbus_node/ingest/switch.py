@@ -40,8 +40,8 @@ from kingbus_node.source.gtid_gaps import deleted_domains
 from kingbus_node.source.resume import refuse_other_server
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
@@ -95,7 +95,7 @@ class SourceSwitcher:
     def __init__(
         self,
         live: LiveConfig,
-        log: ReadableLog,
+        log: Log,
         cluster: Cluster,
         ingest: IngestManager,
         replicas: Callable[[], Iterable[ReplicaReport]],

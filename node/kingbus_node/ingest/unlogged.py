@@ -13,8 +13,8 @@ from kingbus_node.ingest.source_poll import INTERVAL, Change
 from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.imports import Checkpoint, unlogged_changes
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 
 logger = logging.getLogger(__name__)
@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 class UnloggedRecorder:
     """Keeps the log's record of one source's unlogged GTIDs up to date. Thread-safe."""
 
-    def __init__(self, log: ReadableLog, probe: SourceProbe, propose: Callable[[Change, float], int | None]) -> None:
+    def __init__(self, log: Log, probe: SourceProbe, propose: Callable[[Change, float], int | None]) -> None:
         """`propose` is `MetadataWriter.update` for the current term."""
         self._log = log
         self._probe = probe

@@ -54,7 +54,7 @@ from kingbus_node.source.names import comes_after, served_name
 from kingbus_node.source.resume import DumpPlan
 from kingbus_node.source.scalar import ScalarParser
 from kingbus_node.store.entry import MAX_NAME, WHOLE, Entry, Flag, Kind, Meta, SourceFile
-from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.log import Log
 
 logger = logging.getLogger(__name__)
 
@@ -97,7 +97,7 @@ class Batcher:
         framer: Framer,
         info: SourceInfo,
         plan: DumpPlan,
-        log: ReadableLog,
+        log: Log,
         counters: IngestCounters,
         target: int,
         rechecked: str,

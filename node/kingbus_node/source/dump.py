@@ -34,7 +34,7 @@ from kingbus_node.source.resume import DumpPlan
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.source.status import StatusTracker
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
-from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.log import Log
 from kingbus_node.store.state import (
     KEY_PURGED,
     LogState,
@@ -59,7 +59,7 @@ SEARCH_TIMEOUT: Final = 120.0
 class DumpContext:
     """The things that all dumps of one reader share. For the options, see `SourceReader`."""
 
-    log: ReadableLog
+    log: Log
     consensus: Proposer
     status: StatusTracker
     heartbeat: float

@@ -31,7 +31,7 @@ from kingbus_node.source.extra_dump import ExtraDumps
 from kingbus_node.source.gtid_gaps import connect_state_for
 from kingbus_node.source.gtid_reuse import has_checksums
 from kingbus_node.source.refusals import classify
-from kingbus_node.store.readable import ReadableLog, data_entries
+from kingbus_node.store.log import Log, data_entries
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +77,7 @@ class _NewestTransaction:
     file_id: int
 
 
-def refuse_drifted_member(log: ReadableLog, info: SourceInfo, dumps: ExtraDumps) -> None:
+def refuse_drifted_member(log: Log, info: SourceInfo, dumps: ExtraDumps) -> None:
     """Raise Diverged unless the member's GTIDs mean what the log's do, or another ServerError if it cannot be asked."""
     newest = _read_newest(log)
     if newest is None:
@@ -92,7 +92,7 @@ def refuse_drifted_member(log: ReadableLog, info: SourceInfo, dumps: ExtraDumps)
         raise _drifted(f"its {newest.gtid} is another transaction than the log's", newest.gtid)
 
 
-def _read_newest(log: ReadableLog) -> _NewestTransaction | None:
+def _read_newest(log: Log) -> _NewestTransaction | None:
     signature = _Signature()
     for index, entry in data_entries(log, log.state):
         view, has_checksum = memoryview(entry.payload), has_checksums(log, index)

@@ -15,11 +15,11 @@ from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.entry import Entry, Kind
-from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
 
 
-def deleted_domains(log: ReadableLog) -> frozenset[int]:
+def deleted_domains(log: Log) -> frozenset[int]:
     """Return the domains that a MariaDB source has deleted (DELETE_DOMAIN_ID), judging by its last file. The log has
     all their transactions, and the source no longer expects them from a replica. A domain that the source never knew,
     as on a server built from a backup, is not deleted: see `inherited_state`.

@@ -36,7 +36,7 @@ from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged
 from kingbus_node.source.extra_dump import ExtraDumps
 from kingbus_node.source.gtid_gaps import connect_state_for
-from kingbus_node.store.readable import ReadableLog, data_entries
+from kingbus_node.store.log import Log, data_entries
 
 logger = logging.getLogger(__name__)
 
@@ -61,7 +61,7 @@ class _DumpRequest:
     skipped: ExecutedSet  # the GTIDs after which the dump starts
 
 
-def refuse_reused_gtid(log: ReadableLog, head: bytes, info: SourceInfo, dumps: ExtraDumps) -> None:
+def refuse_reused_gtid(log: Log, head: bytes, info: SourceInfo, dumps: ExtraDumps) -> None:
     """Raise Diverged if the source has reused the log's newest GTID.
     `head`: the FORMAT_DESCRIPTION event of the log's last file.
     """
@@ -86,7 +86,7 @@ def refuse_reused_gtid(log: ReadableLog, head: bytes, info: SourceInfo, dumps: E
     )
 
 
-def find_reused_gtid(log: ReadableLog, info: SourceInfo, dumps: ExtraDumps) -> str:
+def find_reused_gtid(log: Log, info: SourceInfo, dumps: ExtraDumps) -> str:
     """Return a GTID that was reused by a MySQL server that lacks part of the log; '' if none is found.
     This must be checked before the missing transactions are replayed to the server, which would hide the reuse.
     """
@@ -106,7 +106,7 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, dumps: ExtraDumps) -> s
     return ""
 
 
-def _first_missing_index(log: ReadableLog, info: SourceInfo) -> int:
+def _first_missing_index(log: Log, info: SourceInfo) -> int:
     low, high = log.first_index, log.state.index
     while low < high:
         middle = (low + high) // 2
@@ -117,7 +117,7 @@ def _first_missing_index(log: ReadableLog, info: SourceInfo) -> int:
     return low
 
 
-def has_checksums(log: ReadableLog, index: int) -> bool:
+def has_checksums(log: Log, index: int) -> bool:
     """Return whether the events in a DATA entry have checksums."""
     file = log.state_at(index).file
     assert file is not None
@@ -126,7 +126,7 @@ def has_checksums(log: ReadableLog, index: int) -> bool:
     return head[4] == EventType.FORMAT_DESCRIPTION and format_checksum(head) is ChecksumAlgorithm.CRC32
 
 
-def _newest_transaction(log: ReadableLog, has_checksum: bool) -> tuple[_Transaction | None, MariadbGtid | None]:
+def _newest_transaction(log: Log, has_checksum: bool) -> tuple[_Transaction | None, MariadbGtid | None]:
     """Return the log's newest transaction and, for MariaDB, the preceding GTID in the same domain."""
     known: _Transaction | None = None
     latest, view_change = 0, False
@@ -149,7 +149,7 @@ def _newest_transaction(log: ReadableLog, has_checksum: bool) -> tuple[_Transact
     return known, None
 
 
-def _events_newest_first(log: ReadableLog) -> Iterator[memoryview]:
+def _events_newest_first(log: Log) -> Iterator[memoryview]:
     for _, entry in itertools.islice(data_entries(log, log.state), _MAX_ENTRIES):
         view = memoryview(entry.payload)
         for packet in reversed(entry.packets.tolist()):
@@ -158,7 +158,7 @@ def _events_newest_first(log: ReadableLog) -> Iterator[memoryview]:
 
 
 def _dump_request(
-    newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog
+    newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: Log
 ) -> _DumpRequest | None:
     """Build a dump request that fetches transaction `newest`; None if the source lacks it or it cannot be compared."""
     if isinstance(newest, Gtid):

@@ -25,7 +25,7 @@ from kingbus_node.source.gtid_gaps import deleted_domains
 from kingbus_node.source.gtid_reuse import find_reuse_risk, find_reused_gtid, other_members_domains
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
 
 logger = logging.getLogger(__name__)
@@ -46,7 +46,7 @@ class _Gap:
 class MissingFinder:
     """Examines the refusals of one reader, in its thread."""
 
-    def __init__(self, log: ReadableLog) -> None:
+    def __init__(self, log: Log) -> None:
         self._log = log
         self._reuse: tuple[tuple[str, str], str] | None = None  # the last check's server and gap, and its result
 

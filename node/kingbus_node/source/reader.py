@@ -32,8 +32,8 @@ from kingbus_node.source.settings import Switch
 from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import CorruptLogError
+from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
-from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 
@@ -55,7 +55,7 @@ class SourceReader:
     def __init__(
         self,
         settings: SourceSettings,
-        log: ReadableLog,
+        log: Log,
         consensus: Proposer,
         replica: ReplicaIdentity,
         *,

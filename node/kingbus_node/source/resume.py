@@ -48,7 +48,7 @@ from kingbus_node.source.metadata import inherited_state, source_identity
 from kingbus_node.source.names import next_file_names
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Flag
-from kingbus_node.store.readable import ReadableLog, data_entries
+from kingbus_node.store.log import Log, data_entries
 from kingbus_node.store.state import CurrentFile, LogState
 
 _PURGED_FILES: Final = 100
@@ -69,7 +69,7 @@ class Overlap:
     offset: int
     gtids: tuple[bytes, ...]
 
-    def chunks(self, log: ReadableLog) -> Iterator[memoryview]:
+    def chunks(self, log: Log) -> Iterator[memoryview]:
         """Yield the tail's packets as stored, with sequence numbers of 0."""
         offset = self.offset
         for index in self.indexes:
@@ -114,7 +114,7 @@ class DumpPlan:
 class _Resumption:
     """The circumstances in which a dump continues a log that is not empty."""
 
-    log: ReadableLog
+    log: Log
     info: SourceInfo
     server_id: int
     last_file: LastFile
@@ -125,7 +125,7 @@ class _Resumption:
     is_forced: bool
 
 
-def read_last_file(log: ReadableLog, *, max_position: float = math.inf) -> LastFile | None:
+def read_last_file(log: Log, *, max_position: float = math.inf) -> LastFile | None:
     """Return the log's last binlog file, or None if the log is empty or has been reset.
     Its overlap starts at `max_position` or earlier.
     """
@@ -136,7 +136,7 @@ def read_last_file(log: ReadableLog, *, max_position: float = math.inf) -> LastF
     return LastFile(state.file, event, _overlap(log, state, max_position))
 
 
-def _overlap(log: ReadableLog, state: LogState, max_position: float) -> Overlap:
+def _overlap(log: Log, state: LogState, max_position: float) -> Overlap:
     """Return the tail of the log that a resumed dump repeats: from the last DATA entry in which an event begins."""
     gtids: list[bytes] = []
     indexes: list[int] = []
@@ -159,7 +159,7 @@ def _overlap(log: ReadableLog, state: LogState, max_position: float) -> Overlap:
 
 
 def make_plan(
-    log: ReadableLog,
+    log: Log,
     info: SourceInfo,
     server_id: int,
     start: str,
@@ -196,7 +196,7 @@ def make_plan(
 
 
 def plan_by_position(
-    log: ReadableLog,
+    log: Log,
     info: SourceInfo,
     server_id: int,
     start: str,

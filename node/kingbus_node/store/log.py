@@ -16,7 +16,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -27,7 +27,7 @@ from kingbus_node.store.active import ActiveSegment
 from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
 from kingbus_node.store.commits import CommitApplier
 from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
-from kingbus_node.store.entry import Encoded, Entry, Kind, Meta
+from kingbus_node.store.entry import Encoded, Entry, Flag, Kind, Meta
 from kingbus_node.store.entry_offsets import EntryLocation, RecentEntries, RecentEntry, locate_in_index
 from kingbus_node.store.errors import (
     CorruptLogError,
@@ -709,3 +709,19 @@ class Log:
         return LogFailedError(
             f"{action} in {self.directory} failed: {error}; writes have stopped: check the disk and restart the node"
         )
+
+
+def data_entries(log: Log, state: LogState) -> Iterator[tuple[int, Entry]]:
+    """Yield the DATA entries with their indexes, newest first, except those of cancelled transactions."""
+    cancelled = False
+    for index in range(state.index, log.first_index - 1, -1):
+        entry = log.read(index)
+        if entry.kind == Kind.CANCEL:
+            cancelled = True
+        if entry.kind != Kind.DATA:
+            continue
+        if cancelled and not entry.flags & Flag.LAST:  # skip the cancelled fragments, back to the first one
+            cancelled = not entry.flags & Flag.FIRST
+            continue
+        cancelled = False
+        yield index, entry

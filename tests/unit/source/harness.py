@@ -46,7 +46,7 @@ class MemoryLog:
         self.commit_index = 0
         self.refusal: ConsensusError | None = None
 
-    # store.readable.ReadableLog
+    # store.readable.Log
     @property
     def state(self) -> LogState:
         return self.folded.copy()
