@@ -49,14 +49,13 @@ from kingbus_node.healing.healer import Healer
 from kingbus_node.healing.rewind_process import NodeServices
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher
+from kingbus_node.kube.api import expected_cluster
 from kingbus_node.kube.deletion import Deletion
-from kingbus_node.kube.expected_cluster import expected_cluster
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.source_service import Routing, SourceService
 from kingbus_node.raft.errors import ConsensusError, OutdatedLogError
-from kingbus_node.retention.controller import RetentionController, policy_of
+from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, policy_of
 from kingbus_node.retention.disks import ClusterDisks
-from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.settings import ServeOptions

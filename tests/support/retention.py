@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from kingbus_node.retention.controller import INTERVAL, RetentionController
-from kingbus_node.retention.inputs import NO_ARCHIVE
+from kingbus_node.retention.controller import INTERVAL, NO_ARCHIVE, RetentionController
 
 _NOTHING_TO_KEEP = {
     "source_clock": lambda _: None,

@@ -29,8 +29,7 @@ from kingbus_node.failover.history import last_failover, later_promotion
 from kingbus_node.failover.state import is_primary
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.retention.controller import RetentionController
-from kingbus_node.retention.inputs import NO_ARCHIVE
+from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.read_lease import ReadLease

@@ -113,6 +113,14 @@ class ServiceApi:
         return found
 
 
+def expected_cluster(environ: Mapping[str, str] = os.environ) -> str | None:
+    """Return this pod's cluster id: "" if the pod was created before bootstrap, None if no operator manages it.
+    The module `raft.expected_cluster` enforces it.
+    """
+    cluster_id = environ.get("KINGBUS_CLUSTER_ID", "")
+    return cluster_id if cluster_id or environ.get("KINGBUS_LEADER_SERVICE") else None
+
+
 def _message(text: str) -> str:
     try:
         return str(json.loads(text)["message"])

@@ -17,10 +17,10 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import pairwise
-from typing import Final
+from typing import Final, Protocol
 
 from kingbus_node.api.replicas import ReaderAtRisk
 from kingbus_node.cluster.cluster import Cluster
@@ -29,7 +29,6 @@ from kingbus_node.config.schema import StorageSettings
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.retention import disconnected_replicas
 from kingbus_node.retention.disks import LOW_SPACE_FACTOR, ClusterDisks
-from kingbus_node.retention.inputs import NO_ARCHIVE, Archive, SourceClock
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.retention.planner import PurgeBlocked, PurgePlan, PurgePlanner
 from kingbus_node.retention.policy import NOTHING, Decision, RetentionPolicy, SegmentUse, decide
@@ -51,6 +50,25 @@ CLOCK_INTERVAL: Final = 60.0
 """Seconds between queries of the source's clock when nothing is due for purging. They keep the clock metric current,
 and must be more frequent than the waiting period of the alert KingbusClockWrong.
 """
+
+
+NO_ARCHIVE: Final = -1
+
+SourceClock = Callable[[float], float | None]
+"""Queries the source's time in Unix seconds. Returns None if it does not respond within that many seconds."""
+
+
+class Archive(Protocol):
+    """The archive, which need not be configured."""
+
+    def archived_index(self) -> int | None:
+        """Return the index up to which the archive is complete; None if unknown; or `NO_ARCHIVE`."""
+
+    def is_archived(self, index: int, /) -> bool:
+        """Ask the object store whether it still has an entry. May raise RetryLaterError."""
+
+    def record_gap(self, message: str, /) -> None:
+        """Report that a purge has left a gap in the archive."""
 
 
 def policy_of(settings: StorageSettings) -> RetentionPolicy:

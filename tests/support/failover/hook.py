@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from kingbus_node.cli.drain.hooks import render
+from kingbus_node.cli.drain.command import render_hook
 from kingbus_node.demo.servers.instance import Server
 from support.commands import run
 
@@ -20,7 +20,7 @@ def run_hook(server: Server, *options: str, wait: int = 60, check: bool = True, 
         "MYSQL_UNIX_PORT": "server.sock",  # in the data directory
         **variables,
     }
-    command = ("sh", "-c", render("hook"), "kingbus-drain", *options)
+    command = ("sh", "-c", render_hook("hook"), "kingbus-drain", *options)
     return run(*command, check=check, env=environment, cwd=server.data)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.dbserver.comparison.following import has_committed, logged_gtids, new_foreign_gtids
+from kingbus_node.dbserver.comparison.compare import has_committed, logged_gtids, new_foreign_gtids
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 

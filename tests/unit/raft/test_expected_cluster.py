@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.kube.expected_cluster import expected_cluster
+from kingbus_node.kube.api import expected_cluster
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch
 from kingbus_node.raft.incarnation import successor_id

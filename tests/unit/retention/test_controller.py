@@ -21,9 +21,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Retention, StorageSettings
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.retention import controller as keeper_module
-from kingbus_node.retention.controller import PurgeUnfinishedError, policy_of
+from kingbus_node.retention.controller import NO_ARCHIVE, PurgeUnfinishedError, policy_of
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader
-from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.planner import PurgePlanner
 from kingbus_node.retention.policy import Decision, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import textwrap
 from dataclasses import asdict
+from importlib import resources
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -10,7 +12,6 @@ import click
 from kingbus_node.api.connection import NoResponseError
 from kingbus_node.api.failover import DrainResult
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.drain import hooks
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import Duration, ServerAddress, defaults_file_option
@@ -29,13 +30,31 @@ _STATES: Final = {
 }
 
 
+_HOOK_FILES: Final = {
+    "hook": "hook.sh",
+    "systemd": "systemd.conf",
+    "kubernetes": "kubernetes.yaml",
+    "upgrade": "upgrade.cnf",
+}
+_SCRIPT: Final = "SCRIPT\n"
+_SCRIPT_INDENT: Final = " " * 20
+
+
+def render_hook(name: str) -> str:
+    """Return the shutdown hook, a snippet that runs it, or the options for an upgrade: a key of `_HOOK_FILES`."""
+    text = resources.files(__package__).joinpath(_HOOK_FILES[name]).read_text(encoding="utf-8")
+    if name == "kubernetes":
+        return text.replace(_SCRIPT_INDENT + _SCRIPT, textwrap.indent(render_hook("hook"), _SCRIPT_INDENT))
+    return text
+
+
 @click.command("drain")
 @click.argument("server", required=False, metavar="HOST:PORT", type=ServerAddress())
 @click.option("--undo", is_flag=True, help="End the drain without a restart. A switchover is not reversed.")
 @click.option(
     "--print",
     "printed",
-    type=click.Choice(list(hooks.FILES)),
+    type=click.Choice(list(_HOOK_FILES)),
     help="Print the shell script that drains a server at shutdown, the snippet that runs it, or the option file "
     "for upgrades of Debian's mysql-server, and drain nothing.",
 )
@@ -62,7 +81,7 @@ def drain_server(
     if printed is not None:
         if server is not None or undo:
             raise click.UsageError("--print excludes HOST:PORT and --undo")
-        click.echo(hooks.render(printed), nl=False)
+        click.echo(render_hook(printed), nl=False)
         return
     if server is None:
         raise click.UsageError("give the server's HOST:PORT, or --print")

@@ -16,7 +16,7 @@ from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.serve.users import plaintext_password
 from kingbus_node.util import text_files
-from kingbus_node.util.allocator import free_large_buffers
+from kingbus_node.util.startup import free_large_buffers
 
 
 def find_account(files: ClusterFiles, user: str | None, password_file: Path | None, ca: str) -> ReplicationAccount:

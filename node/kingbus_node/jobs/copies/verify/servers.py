@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
 from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.comparison.following import has_committed, logged_gtids, new_foreign_gtids
+from kingbus_node.dbserver.comparison.compare import has_committed, logged_gtids, new_foreign_gtids
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer

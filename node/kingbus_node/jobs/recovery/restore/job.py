@@ -22,7 +22,7 @@ from kingbus_node.jobs.recovery.restore.served_log import NotArchivedError, Rest
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.jobs.recovery.restore.workspace import upload_wait, workspace
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.allocator import free_large_buffers
+from kingbus_node.util.startup import free_large_buffers
 from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 1.0

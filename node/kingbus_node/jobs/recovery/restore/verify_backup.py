@@ -35,7 +35,7 @@ from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.workspace import upload_wait, workspace
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.allocator import free_large_buffers
+from kingbus_node.util.startup import free_large_buffers
 
 _UNLOADABLE: Final = (Reason.LOAD, Reason.BACKUP, Reason.DIFFERS)
 _SHOWN: Final = 3  # differences in a record, which status shows
