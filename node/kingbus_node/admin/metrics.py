@@ -39,7 +39,7 @@ class Metrics:
     """One node's Prometheus metrics. The histograms exist from the start; ``attach`` adds those read at a scrape."""
 
     def __init__(self, version: str) -> None:
-        self._registry = registry = CollectorRegistry(auto_describe=False)
+        self._registry = registry = CollectorRegistry(auto_describe=False)  # so registering queries no node
         self._version = version
         self._latencies = _Latencies()
         registry.register(self._latencies)
@@ -48,14 +48,11 @@ class Metrics:
         self.observe_fsync = self._latencies.fsync.observe
         self.observe_ack = self._latencies.ack.observe
         text = "Corruptions found in the log by readers, other nodes, scrubs and verification."
-        self._corruptions = Counter("kingbus_store_corruptions", text, registry=registry)
+        self.count_corruption = Counter("kingbus_store_corruptions", text, registry=registry).inc
 
     def commits(self) -> tuple[int, float]:
         """Return the number of committed batches, and the total seconds that they took."""
         return sum(self._latencies.commit.counts), self._latencies.commit.seconds
-
-    def count_corruption(self, count: int = 1) -> None:
-        self._corruptions.inc(count)
 
     def attach(self, node: NodeBackend) -> None:
         """Read the other metrics from ``node`` at each scrape. Call it once."""
@@ -86,9 +83,6 @@ class _Snapshot(Collector):
     def __init__(self, node: NodeBackend, version: str) -> None:
         self._node = node
         self._version = version
-
-    def describe(self) -> Iterable[Metric]:
-        return ()  # do not query the node at registration; the names are fixed and unique
 
     def collect(self) -> Iterable[Metric]:
         return snapshot(self._node.status(), self._node.counters(), self._version)

@@ -44,7 +44,7 @@ def announce_failover(
         reason = "the source was unreachable"
     protected = is_switchover or seen.is_protected
     failover = StoredFailover(
-        request.number, int(time.time()), str(former), request.to, reason, request.automatic, protected
+        int(time.time()), str(former), request.to, reason, request.automatic, protected, request.number
     )
     counted = probation_changes(seen, fault) if fault is not None and request.automatic else {}
     return Metadata.next_failover.to(failover) | counted

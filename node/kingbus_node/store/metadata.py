@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, get_args, get_type_hints, overload
 
-from kingbus_node.api.failover import AutomaticRejoin, SavedErrant
+from kingbus_node.api.failover import AutomaticRejoin, LastFailover, SavedErrant
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON
@@ -155,16 +155,10 @@ class FinishedPromotion(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class StoredFailover:
+class StoredFailover(LastFailover):
     """The promotion `number`, which replaces a source that has failed: see `failover.history`."""
 
     number: int
-    time: int
-    former: str
-    to: str
-    reason: str
-    automatic: bool
-    protected: bool
 
 
 class KnownSource(NamedTuple):

@@ -16,7 +16,6 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, Protocol
@@ -25,6 +24,7 @@ from kingbus_node.util import logging_setup
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket
 from kingbus_node.util.startup import raise_open_file_limit
+from kingbus_node.util.threads import Background
 
 HEARTBEAT_SECONDS: Final = 1.0
 _KILL_MISSES: Final = 20
@@ -61,7 +61,7 @@ class ChildLogging:
         logging_setup.set_level(level)
 
 
-class ChildProcess:
+class ChildProcess(Background):
     """Keeps ``python -m MODULE`` running, with the channel as its standard input. The module calls `run_child`."""
 
     def __init__(self, name: str, module: str, settings: object, parent: Parent, fds: Sequence[int] = ()) -> None:
@@ -76,11 +76,7 @@ class ChildProcess:
         self._fds = fds
         self._logger = logging.getLogger(type(parent).__module__)
         self._running: tuple[subprocess.Popen[bytes], ControlSocket] | None = None
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name=f"{name}-process", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
+        super().__init__(f"{name}-process")
 
     def stop(self) -> None:
         """Ask the process to stop, and do not restart it."""
