@@ -35,57 +35,45 @@ CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 disable_created_metrics()  # type: ignore[no-untyped-call]  # omit the ``_created`` series
 
 
-class Metrics:
+class Metrics(Collector):
     """One node's Prometheus metrics. The histograms exist from the start; ``attach`` adds those read at a scrape."""
 
     def __init__(self, version: str) -> None:
         self._registry = registry = CollectorRegistry(auto_describe=False)  # so registering queries no node
         self._version = version
-        self._latencies = _Latencies()
-        registry.register(self._latencies)
-        # Each takes seconds, from one thread at a time. `_Latencies.collect` describes them.
-        self.observe_commit = self._latencies.commit.observe
-        self.observe_fsync = self._latencies.fsync.observe
-        self.observe_ack = self._latencies.ack.observe
+        self._node: NodeBackend | None = None
+        # Unlike the histograms of `prometheus_client`, these take no locks.
+        self._commit, self._fsync, self._ack = LatencyHistogram(), LatencyHistogram(), LatencyHistogram()
+        registry.register(self)
+        # Each takes seconds, from one thread at a time. `collect` describes them.
+        self.observe_commit = self._commit.observe
+        self.observe_fsync = self._fsync.observe
+        self.observe_ack = self._ack.observe
         text = "Corruptions found in the log by readers, other nodes, scrubs and verification."
         self.count_corruption = Counter("kingbus_store_corruptions", text, registry=registry).inc
 
     def commits(self) -> tuple[int, float]:
         """Return the number of committed batches, and the total seconds that they took."""
-        return sum(self._latencies.commit.counts), self._latencies.commit.seconds
+        return sum(self._commit.counts), self._commit.seconds
 
     def attach(self, node: NodeBackend) -> None:
         """Read the other metrics from ``node`` at each scrape. Call it once."""
-        self._registry.register(_Snapshot(node, self._version))
+        self._node = node
 
     def exposition(self) -> bytes:
         return generate_latest(self._registry)
 
-
-class _Latencies(Collector):
-    """The commit, fsync and semi-sync latency histograms. Unlike those of `prometheus_client` they take no locks."""
-
-    def __init__(self) -> None:
-        self.commit, self.fsync, self.ack = LatencyHistogram(), LatencyHistogram(), LatencyHistogram()
-
     def collect(self) -> Iterable[Metric]:
         text = "Time from a batch being proposed on this node to its commit."
-        yield _histogram("raft_commit_seconds", text, self.commit)
-        yield _histogram("fsync_seconds", "Time that one fdatasync of the log took.", self.fsync)
+        yield _histogram("raft_commit_seconds", text, self._commit)
+        yield _histogram("fsync_seconds", "Time that one fdatasync of the log took.", self._fsync)
         text = (
             "Time from a commit on the source to its semi-sync acknowledgement. Where the source logs no commit time "
             "(MariaDB, MySQL before 8.0), from when this node received the transaction."
         )
-        yield _histogram("source_ack_latency_seconds", text, self.ack)
-
-
-class _Snapshot(Collector):
-    def __init__(self, node: NodeBackend, version: str) -> None:
-        self._node = node
-        self._version = version
-
-    def collect(self) -> Iterable[Metric]:
-        return snapshot(self._node.status(), self._node.counters(), self._version)
+        yield _histogram("source_ack_latency_seconds", text, self._ack)
+        if self._node is not None:
+            yield from snapshot(self._node.status(), self._node.counters(), self._version)
 
 
 def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metric]:

@@ -12,7 +12,7 @@ from click.core import ParameterSource
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import DEFAULT_URL, Display
-from kingbus_node.cli.options import FILE
+from kingbus_node.cli.options import FILE, all_of
 from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import ADMIN_PORT, with_port
 
@@ -30,20 +30,17 @@ class _Terminal(Display):
         click.echo(text, err=True)
 
 
-def node_options(command: Callable[_P, _R]) -> Callable[_P, _R]:
-    """Add the options that select a node and authenticate to it."""
-    for option in (
-        click.option("--ca-file", envvar="KINGBUS_ADMIN_CA_FILE", metavar="FILE", type=FILE,
-                     help="CA certificates for https, instead of the system's (env KINGBUS_ADMIN_CA_FILE)."),
-        click.option("--token-file", envvar="KINGBUS_ADMIN_TOKEN_FILE", metavar="FILE", type=FILE,
-                     help="A file with the admin token (env KINGBUS_ADMIN_TOKEN_FILE). The token can also be in "
-                          "KINGBUS_ADMIN_TOKEN."),
-        click.option("--admin", "url", envvar="KINGBUS_ADMIN", default=DEFAULT_URL, show_default=True,
-                     metavar="URL[,URL]...",
-                     help="Admin API addresses of nodes; the first that responds is used (env KINGBUS_ADMIN)."),
-    ):  # fmt: skip
-        command = option(command)
-    return command
+node_options = all_of(
+    click.option("--admin", "url", envvar="KINGBUS_ADMIN", default=DEFAULT_URL, show_default=True,
+                 metavar="URL[,URL]...",
+                 help="Admin API addresses of nodes; the first that responds is used (env KINGBUS_ADMIN)."),
+    click.option("--token-file", envvar="KINGBUS_ADMIN_TOKEN_FILE", metavar="FILE", type=FILE,
+                 help="A file with the admin token (env KINGBUS_ADMIN_TOKEN_FILE). The token can also be in "
+                      "KINGBUS_ADMIN_TOKEN."),
+    click.option("--ca-file", envvar="KINGBUS_ADMIN_CA_FILE", metavar="FILE", type=FILE,
+                 help="CA certificates for https, instead of the system's (env KINGBUS_ADMIN_CA_FILE)."),
+)  # fmt: skip
+"""The options that select a node and authenticate to it."""
 
 
 def with_client(command: Callable[_P, _R]) -> Callable[..., _R]:

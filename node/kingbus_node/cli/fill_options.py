@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from kingbus_node.cli.options import FILE, ServerAddress, archive_option
+from kingbus_node.cli.options import FILE, ServerAddress, all_of, archive_option
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
 
@@ -57,7 +57,4 @@ def fill_options(command: Callable[..., None]) -> Callable[..., None]:
             raise click.UsageError("--backup and --archive choose a backup, so they exclude --from")
         command(*arguments, fill=fill, **options)
 
-    result: Callable[..., None] = wrapped
-    for option in reversed(_OPTIONS):
-        result = option(result)
-    return result
+    return all_of(*_OPTIONS)(wrapped)

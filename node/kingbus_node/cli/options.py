@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 
@@ -88,6 +89,11 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
         if seconds > self._maximum:
             self.fail(f"expected at most {format_duration(self._maximum)}", param, ctx)
         return seconds
+
+
+def all_of(*options: Callable[[Any], Any]) -> Callable[[_Command], _Command]:
+    """Return one decorator that adds these options, in this order."""
+    return lambda command: functools.reduce(lambda inner, option: option(inner), reversed(options), command)
 
 
 def default_directory() -> Path:

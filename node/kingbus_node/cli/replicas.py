@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import click
 
@@ -15,7 +15,15 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import FILE, Duration, ServerAddress, defaults_file_option, directory_option, table_option
+from kingbus_node.cli.options import (
+    FILE,
+    Duration,
+    ServerAddress,
+    all_of,
+    defaults_file_option,
+    directory_option,
+    table_option,
+)
 from kingbus_node.cli.output import (
     Format,
     Report,
@@ -31,24 +39,19 @@ from kingbus_node.cli.output import (
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 
-_Command = TypeVar("_Command", bound=Callable[..., object])
-
 _COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
 _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent", "last seen", "node")
 
 
-def account_options(command: _Command) -> _Command:
-    """Add the options for the account with which a server replicates."""
-    for option in (
-        click.option("--node-ca", metavar="FILE", default="",
-                     help="The CA file, on the server's host, with which it verifies the nodes."),
-        click.option("--password-file", metavar="FILE", type=FILE,
-                     help="A file with that account's password. By default, it is taken from the cluster's directory."),
-        click.option("--user", metavar="NAME",
-                     help="The cluster's account with which the server replicates. By default, repl."),
-    ):  # fmt: skip
-        command = option(command)
-    return command
+account_options = all_of(
+    click.option("--user", metavar="NAME",
+                 help="The cluster's account with which the server replicates. By default, repl."),
+    click.option("--password-file", metavar="FILE", type=FILE,
+                 help="A file with that account's password. By default, it is taken from the cluster's directory."),
+    click.option("--node-ca", metavar="FILE", default="",
+                 help="The CA file, on the server's host, with which it verifies the nodes."),
+)  # fmt: skip
+"""The options for the account with which a server replicates."""
 
 
 @click.group()

@@ -14,6 +14,7 @@ from kingbus_node.api.failover import Primary, PromotionResult
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
+from kingbus_node.cli.options import all_of
 from kingbus_node.cli.output import Format, Report, numbered, output_option, seconds, show, text
 from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.source_errant import errant
@@ -58,10 +59,7 @@ def _settings_options(command: Callable[..., None]) -> Callable[..., None]:
         changes = {name: value for name, value in given.items() if value is not None}
         command(*arguments, changes=changes, **others)
 
-    result: Callable[..., None] = wrapped
-    for option in reversed(options):
-        result = option(result)
-    return result
+    return all_of(*options)(wrapped)
 
 
 @click.group()
@@ -134,14 +132,7 @@ def set_source(
 @output_option
 @with_client
 def switch_source(
-    client: AdminClient,
-    form: Format,
-    endpoints: tuple[str, ...],
-    force: bool,
-    accept_purged: bool,
-    reset_log: bool,
-    begin_anew: bool,
-    changes: dict[str, object],
+    client: AdminClient, form: Format, endpoints: tuple[str, ...], changes: dict[str, object], **flags: bool
 ) -> None:
     """Replicate from another server, and wait until it is connected. Of several addresses, the first that responds is
     used.
@@ -150,8 +141,8 @@ def switch_source(
     needs. Only GTIDs are compared, so it may also be the old source after a restore or rebuild. With source.failover
     on, use `kingbus source promote` to change the server.
     """
-    body = changes | {"endpoints": list(endpoints), "force": force, "accept_purged": accept_purged}
-    body |= {"begin_anew": reset_log or begin_anew}
+    flags["begin_anew"] |= flags.pop("reset_log")  # every release knows the former name
+    body = changes | {"endpoints": list(endpoints), **flags}
     details = client.switch_source(body)
     show(client.last_json, form, _report(details))
     if body["begin_anew"]:

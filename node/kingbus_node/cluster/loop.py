@@ -99,7 +99,7 @@ class Loop:
     def start(self) -> None:
         self.inbox.owners |= {self._thread, self._standby.thread}
         self.peers.poll.register(self.inbox.fd, select.POLLIN)
-        self._standby.thread.start()
+        self._standby.start()
         self._thread.start()
 
     def close(self) -> None:

@@ -13,12 +13,13 @@ from collections.abc import Callable
 from typing import Final
 
 from kingbus_node.cluster.inbox import Inbox
+from kingbus_node.util.threads import Background
 
 SHORT_SYNC_SECONDS: Final = 0.01
 """A sync that takes longer is slow: the standby thread may take over, and the next sync goes to the sync thread."""
 
 
-class Standby:
+class Standby(Background):
     """The thread that runs the Raft loop's rounds while the loop's own is in a slow sync. Only one runs at a time.
 
     :param run_round: runs one round without syncing, and returns False if the loop is ending
@@ -33,13 +34,8 @@ class Standby:
         self._turn = threading.Lock()  # held by the loop's own thread, except during `cover`
         self._turn.acquire()
         self._sync_start: float | None = None
-        self._stopped = threading.Event()
-        self.thread = threading.Thread(target=self._run, name="raft-standby", daemon=True)
-
-    def stop(self) -> None:
-        """End the thread. For the loop's own thread, outside `cover`."""
-        self._stopped.set()
-        self.thread.join()
+        super().__init__("raft-standby")
+        self.thread = self._thread
 
     def cover(self, sync: Callable[[], bool]) -> bool:
         """Call `sync` and return its result. If it is slow, the standby thread runs the rounds meanwhile."""
@@ -55,7 +51,7 @@ class Standby:
 
     def _run(self) -> None:
         try:
-            while not self._stopped.wait(self._interval):
+            while not self._stopping.wait(self._interval):
                 started = self._sync_start
                 if started is not None and time.monotonic() - started > SHORT_SYNC_SECONDS:
                     self._take_over(started)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import gc
 import os
 import resource
@@ -20,6 +19,8 @@ def free_large_buffers() -> None:
     By default, glibc soon keeps buffers of up to 32 MiB for the thread that used them, so that the peaks of all threads
     add up. A C library without ``mallopt`` is left as it is.
     """
+    import ctypes  # slow to import, and every command loads this module
+
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         mallopt(_M_MMAP_THRESHOLD, _LARGE)
 

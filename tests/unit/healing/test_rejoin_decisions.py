@@ -169,7 +169,7 @@ def test_only_a_new_promotion_gives_a_new_attempt():
 
 
 def test_failover_that_an_earlier_release_has_followed_with_a_switchover_opens_no_record():
-    failover = Metadata.last_failover.to(StoredFailover(1, 9, str(DB3), str(DB2), "down", True, True))
+    failover = Metadata.last_failover.to(StoredFailover(9, str(DB3), str(DB2), "down", True, True, number=1))
     metadata = Metadata(failover | replaced(2))
     assert list((metadata | open_rejoins(metadata, CONFIG, NOW)).rejoins) == [str(DB2)]
 

@@ -46,7 +46,7 @@ class MemoryLog:
         self.commit_index = 0
         self.refusal: ConsensusError | None = None
 
-    # store.readable.Log
+    # The part of store.log.Log that the reader uses
     @property
     def state(self) -> LogState:
         return self.folded.copy()

@@ -41,7 +41,7 @@ _SCRIPT_INDENT: Final = " " * 20
 
 
 def render_hook(name: str) -> str:
-    """Return the shutdown hook, a snippet that runs it, or the options for an upgrade: a key of `_HOOK_FILES`."""
+    """Return the shutdown hook, a snippet that runs it, or the options for a package upgrade."""
     text = resources.files(__package__).joinpath(_HOOK_FILES[name]).read_text(encoding="utf-8")
     if name == "kubernetes":
         return text.replace(_SCRIPT_INDENT + _SCRIPT, textwrap.indent(render_hook("hook"), _SCRIPT_INDENT))

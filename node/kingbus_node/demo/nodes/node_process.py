@@ -170,8 +170,7 @@ class NodeProcess(Child):
     def command(self, method: str, path: str, body: Mapping[str, object] | None = None) -> None:
         """Send a command to the admin API. Raises OSError if the node rejects it or does not respond."""
         data = None if body is None else json.dumps(body).encode()
-        with urllib.request.urlopen(self._build_request(path, method, data), timeout=60):
-            return
+        urllib.request.urlopen(self._build_request(path, method, data), timeout=60).close()
 
     def request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> tuple[int, object]:
         """Send a request and return the response's status and body, or ``(0, None)`` if there is no response."""

@@ -27,7 +27,7 @@ class Registry:
     """
 
     def __init__(
-        self, on_add: Callable[[Dump], None] | None = None, on_remove: Callable[[Dump], None] | None = None
+        self, on_add: Callable[[Dump], None] = lambda _: None, on_remove: Callable[[Dump], None] = lambda _: None
     ) -> None:
         self.catch_up = CatchUpLimiter()
         self.live = LiveLoop()
@@ -53,14 +53,13 @@ class Registry:
             zombie.request_stop(StopReason.DUPLICATE)
         if closing is not None:
             dump.request_stop(closing)
-        if self._on_add is not None:
-            self._on_add(dump)
+        self._on_add(dump)
 
     def remove(self, dump: Dump) -> None:
         with self._lock:
             known = self._dumps.pop(dump.id, None) is not None
         dump.wakeup.close()
-        if known and self._on_remove is not None:
+        if known:
             self._on_remove(dump)
 
     def dumps(self) -> list[Dump]:
