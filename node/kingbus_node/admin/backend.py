@@ -286,10 +286,6 @@ class NodeBackend:
     def binlog(self, name: str, position: int) -> Iterator[bytes]:
         return download.binlog(self.reader, name, position)
 
-    def errant_file(self, file_id: str) -> Iterator[bytes]:
-        """Return a file of `Status.saved_errant` in chunks. Raises ``CommandRejected`` before the first chunk."""
-        return self.errant_files.read(file_id)
-
     @property
     def log_directory(self) -> Path:
         return self.config.node.data_dir / "log"

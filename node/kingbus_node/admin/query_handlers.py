@@ -171,7 +171,7 @@ class QueryHandlers:
 
     async def errant_file(self, request: web.Request) -> web.StreamResponse:
         file_id = request.match_info["id"]
-        return await self._download(request, file_id, lambda: self._node.errant_file(file_id))
+        return await self._download(request, file_id, lambda: self._node.errant_files.read(file_id))
 
     async def _download(
         self, request: web.Request, name: str, read: Callable[[], Iterator[bytes]]

@@ -74,9 +74,6 @@ class Intervals:
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Intervals) and self._bounds == other._bounds
 
-    def __repr__(self) -> str:
-        return f"Intervals({list(self)!r})"
-
     def __contains__(self, number: int) -> bool:
         return bool(bisect_right(self._bounds, number) & 1)
 

@@ -105,14 +105,9 @@ BODY_EVENTS: Final = frozenset(map(int, (*_CLASSES[_CONTEXT], *_CLASSES[_ROWS]))
 """Event types that belong inside a transaction and never end one, except MariaDB's STANDALONE group."""
 
 
-def _class_of_type() -> npt.NDArray[np.uint8]:
-    out = np.full(256, _OTHER, dtype=np.uint8)
-    for kind, types in _CLASSES.items():
-        out[list(types)] = kind
-    return out
-
-
-_CLASS_OF_TYPE: Final = _class_of_type()
+_CLASS_OF_TYPE: Final = np.array(
+    [next((kind for kind, types in _CLASSES.items() if code in types), _OTHER) for code in range(256)], np.uint8
+)
 _CLASS_OF_STATEMENT: Final = np.zeros(3, dtype=np.uint8)
 _CLASS_OF_STATEMENT[[STATEMENT, BEGIN, COMMIT]] = (_STATEMENT, _BEGIN, _COMMIT)
 

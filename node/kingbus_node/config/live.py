@@ -50,12 +50,8 @@ class LiveConfig:
     """The holder of the configuration in effect. Any thread may read `current`, once for each decision."""
 
     def __init__(self, config: Config) -> None:
-        self._current = config
+        self.current = config
         self._listeners: list[Callable[[Config], None]] = []
-
-    @property
-    def current(self) -> Config:
-        return self._current
 
     def subscribe(self, listener: Callable[[Config], None]) -> None:
         """Have `listener` called with each new configuration, once that is `current`. It must not block."""
@@ -63,6 +59,6 @@ class LiveConfig:
 
     def replace(self, config: Config) -> None:
         """Put a configuration into effect. For one thread at a time."""
-        self._current = config
+        self.current = config
         for listener in self._listeners:
             listener(config)

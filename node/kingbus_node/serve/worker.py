@@ -94,11 +94,7 @@ def _dump_settings(options: ServeOptions) -> DumpSettings:
     settings = DumpSettings(server_id=options.server_id, finite=options.finite, system_zone=options.system_zone)
     if options.system_zone is not None:  # a statement can be changed only if one block has all of it
         settings = replace(settings, block_bytes=settings.large_block_bytes)
-    return (
-        settings
-        if options.read_lease is None
-        else replace(settings, late_timeout=options.read_lease + settings.late_timeout)
-    )
+    return replace(settings, late_timeout=settings.late_timeout + (options.read_lease or 0))
 
 
 class Worker:

@@ -153,7 +153,8 @@ class Cursor:
         """Set this to exchange verified runs with other cursors of the same log."""
         self._segments = segments
         self._watermark = watermark
-        self._next = index
+        self.next_index = index
+        """The entry at which the next `read` starts. That read skips it if it holds no events."""
         self._skip = payload_start  # bytes to skip in the first entry's payload
         self._segment: Segment | None = None
         self._generation = watermark.generation
@@ -165,18 +166,13 @@ class Cursor:
         self._scratch: _Buffer | None = None  # only keeps it in `_FREE_SCRATCH`
         self._closed = False
 
-    @property
-    def next_index(self) -> int:
-        """The entry at which the next `read` starts. That read skips it if it holds no events."""
-        return self._next
-
     def close(self) -> None:
         self._closed = True
-        self.seek(self._next)
+        self.seek(self.next_index)
 
     def seek(self, index: int) -> None:
         """Move to the start of entry `index` and release the segment and the buffers until the next `read`."""
-        self._next, self._skip = index, 0
+        self.next_index, self._skip = index, 0
         self._segment = self._prefetched = self._large = self._scratch = None
         self._buffer = self._side = np.empty(0, np.uint8)
 
@@ -216,7 +212,7 @@ class Cursor:
             return None
         if self._generation != self._watermark.generation:
             return None
-        run = self.shared.find((self._generation, self._segment.first_index), self._next, max_bytes)
+        run = self.shared.find((self._generation, self._segment.first_index), self.next_index, max_bytes)
         if run is None:
             return None
         self._reserve(len(run.data), 0)
@@ -245,25 +241,25 @@ class Cursor:
 
     def _advance(self, count: int) -> None:
         self._at += count
-        self._next += count
+        self.next_index += count
         self._skip = 0
 
     def _read_ahead(self) -> _Prefetched | None:
         """Prefetch index records, moving to the next segment at the end of this one."""
         limit = self._watermark.visible_index
-        if self._next > limit:
+        if self.next_index > limit:
             return None
         if self._generation != self._watermark.generation:  # log replaced: the open segment's tail may be uncommitted
             self._segments.reload_if_replaced()
             self._segment, self._generation = None, self._watermark.generation
         segment = self._segment
-        records = None if segment is None else self._segments.records(segment, self._next, _RECORD_BATCH, limit)
+        records = None if segment is None else self._segments.records(segment, self.next_index, _RECORD_BATCH, limit)
         if segment is None or records is None or not len(records):
             # No segment is open yet, or entry _next begins the following segment.
-            segment = self._segment = self._open(self._next)
-            records = self._segments.records(segment, self._next, _RECORD_BATCH, limit)
+            segment = self._segment = self._open(self.next_index)
+            records = self._segments.records(segment, self.next_index, _RECORD_BATCH, limit)
         if not len(records):
-            raise CorruptLogError(segment.log.path, segment.log.size(), f"entry {self._next} is missing")
+            raise CorruptLogError(segment.log.path, segment.log.size(), f"entry {self.next_index} is missing")
         self._prefetched, self._at = _Prefetched(records), 0
         return self._prefetched
 

@@ -5,7 +5,6 @@ Input from an unauthenticated peer is checked before memory is allocated for it.
 
 from __future__ import annotations
 
-import contextlib
 import socket
 import ssl
 import time
@@ -119,12 +118,6 @@ def receive_hello(connection: socket.socket, deadline: float) -> Hello:
 def send(connection: socket.socket, greeting: Hello | Refusal, deadline: float) -> None:
     connection.settimeout(_time_left(deadline))
     connection.sendall(hello.encode(greeting))
-
-
-def refuse(connection: socket.socket, reason: str, deadline: float) -> None:
-    """Send the reason for a refusal, if the peer is still connected."""
-    with contextlib.suppress(OSError):
-        send(connection, Refusal(reason), deadline)
 
 
 def check(local: Hello, remote: Hello) -> None:

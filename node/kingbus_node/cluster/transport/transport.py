@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 from kingbus_node.cluster.transport import handshake
 from kingbus_node.cluster.transport.handshake import EmptyConnectionError, RefusedError
-from kingbus_node.cluster.transport.hello import Hello, Purpose
+from kingbus_node.cluster.transport.hello import Hello, Purpose, Refusal
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
@@ -455,7 +455,8 @@ class Transport:
                     self._check_peer(remote)
                     proceed = self._admit(connection, local, remote, attempt)
                 except RaftError as error:
-                    handshake.refuse(connection, str(error), deadline)
+                    with contextlib.suppress(OSError):  # the peer may be gone
+                        handshake.send(connection, Refusal(str(error)), deadline)
                     raise
                 try:
                     handshake.send(connection, local, deadline)

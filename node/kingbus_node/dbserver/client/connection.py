@@ -288,8 +288,7 @@ class _Client(Connection):
         while len(data) < count:
             piece = self._read_some(count - len(data))
             if not piece:
-                self._force_close()  # type: ignore[attr-defined]
-                raise pymysql.err.OperationalError(CR.CR_SERVER_LOST, "Lost connection to MySQL server during query")
+                raise self._lost()
             data += piece
         return bytes(data)
 
@@ -302,10 +301,12 @@ class _Client(Connection):
             sock.settimeout(max(0.001, self._deadline - time.monotonic()))
             return reader.read1(limit)
         except OSError as error:
-            self._force_close()  # type: ignore[attr-defined]
-            raise pymysql.err.OperationalError(
-                CR.CR_SERVER_LOST, f"Lost connection to MySQL server during query ({error})"
-            ) from error
+            raise self._lost(f" ({error})") from error
+
+    def _lost(self, cause: str = "") -> pymysql.err.OperationalError:
+        """Close the connection, and return PyMySQL's error for a lost one."""
+        self._force_close()  # type: ignore[attr-defined]
+        return pymysql.err.OperationalError(CR.CR_SERVER_LOST, f"Lost connection to MySQL server during query{cause}")
 
     def send_query(self, sql: bytes) -> None:
         self._write_timeout = self._read_timeout  # a long statement may take longer to send than a login
@@ -316,8 +317,7 @@ class _Client(Connection):
         self.reset_reply_limits()
         if data := self._read_some(_RAW_READ):
             return data
-        self._force_close()  # type: ignore[attr-defined]
-        raise pymysql.err.OperationalError(CR.CR_SERVER_LOST, "Lost connection to MySQL server during query")
+        raise self._lost()
 
     def execute(self, command: bytes) -> None:
         self._execute_command(command[0], command[1:])  # type: ignore[attr-defined]

@@ -32,18 +32,13 @@ _SIZE_AT: Final = EVENT_AT + PREFIX + 9
 class PrefixStripper:
     """Removes the semi-sync prefixes from one dump's packets. Remembers a multi-packet event between calls."""
 
-    __slots__ = ("_ack", "_first", "_left", "_written")
+    __slots__ = ("_ack", "_first", "_left", "pending")
 
     def __init__(self) -> None:
         self._left = 0  # bytes of the event's payload, including the status byte, that have not arrived yet
-        self._written = 0  # bytes of the unfinished packet, including its header, at the end of the written region
+        self.pending = 0  # bytes of the unfinished packet, including its header, at the end of the written region
         self._first = False  # whether that packet is the event's first
         self._ack = False
-
-    @property
-    def pending(self) -> int:
-        """Bytes of the unfinished packet that follows the packets that `strip` returned."""
-        return self._written
 
     def strip(self, buf: memoryview, packets: Offsets, end: int, write: int) -> tuple[Offsets, list[int], int]:
         """Rewrite the raw `packets`, which end at `end`, to `buf[write:]`; `write` is at or before the first of them.
@@ -91,43 +86,43 @@ class PrefixStripper:
             write = self._begin(buf, write)
             buf[write] = 0
             write += 1
-            self._written += 1
+            self.pending += 1
             self._left -= 1
             read = at + EVENT_AT + PREFIX
         if stop - read > self._left:
             raise StreamError(f"expected {self._left} more bytes of an event, found {stop - read}")
-        while read < stop or (self._written and self._written == self._packet_size(buf, write)):
-            if not self._written:
+        while read < stop or (self.pending and self.pending == self._packet_size(buf, write)):
+            if not self.pending:
                 write = self._begin(buf, write)
-            count = min(stop - read, self._packet_size(buf, write) - self._written)
+            count = min(stop - read, self._packet_size(buf, write) - self.pending)
             if count and write != read:
                 buf[write : write + count] = buf[read : read + count]
             read, write = read + count, write + count
-            self._written += count
+            self.pending += count
             self._left -= count
-            if self._written == self._packet_size(buf, write):
+            if self.pending == self._packet_size(buf, write):
                 write = self._finish(buf, write, out, acks)
         return write
 
     def _begin(self, buf: memoryview, write: int) -> int:
         buf[write : write + PACKET_HEADER] = _SIZE.pack(min(self._left, MAX_PACKET))
-        self._written = PACKET_HEADER
+        self.pending = PACKET_HEADER
         return write + PACKET_HEADER
 
     def _packet_size(self, buf: memoryview, write: int) -> int:
-        length: int = _SIZE.unpack_from(buf, write - self._written)[0] & MAX_PACKET
+        length: int = _SIZE.unpack_from(buf, write - self.pending)[0] & MAX_PACKET
         return PACKET_HEADER + length
 
     def _finish(self, buf: memoryview, write: int, out: list[int], acks: list[int]) -> int:
         """Record a finished packet. A full-size packet always has a continuation, even an empty one."""
-        start, full = write - self._written, self._written == PACKET_HEADER + MAX_PACKET
+        start, full = write - self.pending, self.pending == PACKET_HEADER + MAX_PACKET
         if self._first:
             if self._ack:
                 acks.append(len(out))
             out.append(start)
         else:
             out.append(start | CONTINUATION)
-        self._written, self._first = 0, False
+        self.pending, self._first = 0, False
         if full and not self._left:
             write = self._begin(buf, write)
         return write

@@ -74,7 +74,8 @@ class ReturningServer:
         self.inspect()  # before the lock, which would block the promotion of a server that is refused
         session.lock_for_changes()
         self.inspect()  # any promotion that this misses sees the lock
-        self._check_role()
+        if role := self._role():
+            raise OperationError(f"{self.address} {role}", Reason.IN_USE)
 
     @property
     def managed(self) -> ManagedServer:
@@ -116,10 +117,6 @@ class ReturningServer:
         source = self.cluster.state.metadata.source
         name = source.server_uuid if self.session.dialect.has_server_uuid else str(source.server_id)
         return bool(self.errant.written_by(name))
-
-    def _check_role(self) -> None:
-        if role := self._role():
-            raise OperationError(f"{self.address} {role}", Reason.IN_USE)
 
     def _role(self) -> str:
         status, gtids, upstream = self.status, self.status.gtids, self.status.upstream
