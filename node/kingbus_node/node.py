@@ -207,16 +207,12 @@ class Node:
         self._lease = ReadLease(cluster, self._log, config.raft.isolation)
         self._cleanup.callback(self._lease.stop)
         self._ingest = IngestManager(live, self._log, cluster, cluster.attach_feed, self._metrics.observe_ack)
-        known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor.connections)
+        connections = self._supervisor.connections
+        known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, connections)
         disks = ClusterDisks(cluster, self._log, config.storage.min_free_bytes, has_archive=self._archive is not None)
+        policy, clock = policy_of(config.storage), self._ingest.source_clock
         retention = RetentionController(
-            self._log,
-            cluster,
-            policy_of(config.storage),
-            clock=self._ingest.source_clock,
-            readers=known,
-            disks=disks,
-            archive=self,
+            self._log, cluster, policy, clock=clock, readers=known, disks=disks, archive=self
         )
         if self._archive is not None:
             from kingbus_node.admin.archive_bootstrap import Bootstrap
@@ -233,16 +229,12 @@ class Node:
             self._archiver = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._cleanup.callback(self._archiver.stop)
             self._archiver.start()
-        switcher = SourceSwitcher(live, self._log, cluster, self._ingest, self._supervisor.connections.replicas)
+        switcher = SourceSwitcher(live, self._log, cluster, self._ingest, connections.replicas)
         filtered_users, table_filters = self._users_file.filtered_users, self._users_file.table_filters
-        recorder = FilteredRecorder(
-            self._log, cluster, self._ingest.metadata, self._supervisor.connections.take_filtered
-        )
+        recorder = FilteredRecorder(self._log, cluster, self._ingest.metadata, connections.take_filtered)
         failover = FailoverController(live, self._log, cluster, self._ingest, switcher, filtered_users)
         errant_files = ErrantFiles(config, cluster, self._archive)
-        healer = Healer(
-            failover.topology, NodeServices(cluster, self._supervisor.connections, errant_files, self._find)
-        )
+        healer = Healer(failover.topology, NodeServices(cluster, connections, errant_files, self._find))
         self._release_source = partial(release_source, failover.topology, cluster, (healer.thread, failover.thread))
         commands = AdminCommands(
             live, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings, table_filters
