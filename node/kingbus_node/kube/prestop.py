@@ -28,6 +28,10 @@ _POLL_INTERVAL = 0.1
 class _OwnNode(AdminConnection):
     """The requests of this hook. Unlike those of `AdminClient`, they end well within the pod's grace period."""
 
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        token, ca = (Path(name) if (name := environ.get(key)) else None for key in _FILE_VARIABLES)
+        super().__init__([environ.get("KINGBUS_ADMIN") or DEFAULT_URL], token, ca, _TIMEOUT)
+
     def is_leader(self) -> bool:
         status = self._get("/v1/status")
         return isinstance(status, dict) and status.get("role") == "leader"
@@ -37,8 +41,7 @@ class _OwnNode(AdminConnection):
 
 
 def main(environ: Mapping[str, str] = os.environ, report: Callable[[str], object] = sys.stderr.write) -> int:
-    token, ca = (Path(name) if (name := environ.get(key)) else None for key in _FILE_VARIABLES)
-    node = _OwnNode([environ.get("KINGBUS_ADMIN") or DEFAULT_URL], token, ca, _TIMEOUT)
+    node = _OwnNode(environ)
     try:
         if not node.is_leader():
             return 0

@@ -264,7 +264,7 @@ def test_token_and_ca_files_are_read_in_every_encoding(tmp_path: Path, encode) -
             "KINGBUS_ADMIN_CA_FILE": str(tmp_path / "ca"),
         }
         assert kingbus("status", **environment).exit_code == 0
-        assert prestop._admin(environment, "GET", "/v1/status")["role"] == "leader"
+        assert prestop._OwnNode(environment).is_leader()
 
 
 def test_token_problems_are_one_line_without_the_token(admin: Admin, tmp_path: Path) -> None:
