@@ -16,6 +16,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import DIRECTORY, ServerAddress, defaults_file_option, new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
+from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
@@ -66,7 +67,7 @@ ignore_replica_option: Final = click.option(
 
 
 @click.command("prepare")
-@click.argument("source", metavar="SOURCE", type=ServerAddress())
+@click.argument("server", metavar="SOURCE", type=ServerAddress())
 @click.option(
     "--candidate",
     "candidates",
@@ -102,7 +103,7 @@ ignore_replica_option: Final = click.option(
 @output_option
 @with_client
 @with_job
-def prepare_source(job: JobOptions, form: Format, **options: Any) -> None:  # noqa: ANN401
+def prepare_source(job: JobOptions, form: Format, server: Address, **options: Any) -> None:  # noqa: ANN401
     """Give the source and the candidates the accounts and settings that a cluster needs, and write its files.
 
     SOURCE is HOST:PORT, as the nodes reach it. The command needs no running node, and can be repeated. It never
@@ -117,8 +118,8 @@ def prepare_source(job: JobOptions, form: Format, **options: Any) -> None:  # no
     with needs_node_extra():
         from kingbus_node.jobs.changes.prepare import preparation
         from kingbus_node.jobs.changes.prepare.request import PrepareRequest
-    request = PrepareRequest(directory=job.directory, **options)
-    with job.running(request.source) as context:
+    request = PrepareRequest(server, directory=job.directory, **options)
+    with job.running(server) as context:
         result = preparation.prepare_source(context, request)
         names, left = [str(one.address) for one in result.servers], list(result.work_left())
         commands = [] if job.dry_run or result.awaits_gtids else list(_next_commands(result))
