@@ -167,7 +167,7 @@ class SourceModel:
         self.groups += 1
         group = self.groups
         if isinstance(self.executed, GtidSet):
-            number = self.executed.only(self.server_uuid.bytes).count + 1
+            number = self.executed.written_by(str(self.server_uuid)).count + 1
             gtid = f"{self.server_uuid}:{number}"
             self.executed.add(self.server_uuid.bytes, number)
             stamp = self.clock * 1_000_000 + 17
@@ -284,7 +284,7 @@ class SourceModel:
                 text = f"purged required binary logs. ... and the missing transactions are '{missing}'"
                 raise DumpError(1236, "HY000", text)
             assert isinstance(self.executed, GtidSet)
-            if not self.executed >= exclude.only(self.server_uuid.bytes):
+            if not self.executed >= exclude.written_by(str(self.server_uuid)):
                 raise DumpError(
                     1236, "HY000", "Replica has more GTIDs than the source has, using the source's SERVER_UUID."
                 )
