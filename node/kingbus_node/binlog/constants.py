@@ -129,6 +129,8 @@ class MariadbGtidFlag(IntFlag):
     STANDALONE = 1
     """No terminating COMMIT or XID: the group is one statement (DDL and the like)."""
     GROUP_COMMIT_ID = 2
+    TRANSACTIONAL = 4
+    ALLOW_PARALLEL = 8
     DDL = 32
     PREPARED_XA = 64
     COMPLETED_XA = 128

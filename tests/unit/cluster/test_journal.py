@@ -24,7 +24,7 @@ from kingbus_node.cluster.journal import (
     LocalEntry,
 )
 from kingbus_node.cluster.syncer import Syncer
-from kingbus_node.raft.configuration import Configuration, Member
+from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.configuration import Member as Membership
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ProtocolError
@@ -41,8 +41,8 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import log_path
 from kingbus_node.util.crc import crc32
 
-THREE = Configuration(tuple(map(Member, ["a:1", "b:1", "c:1"])))
-FOUR = THREE.with_member(Member("d:1"))
+THREE = Configuration(tuple(map(Membership, ["a:1", "b:1", "c:1"])))
+FOUR = THREE.with_member(Membership("d:1"))
 
 
 class Disk:
