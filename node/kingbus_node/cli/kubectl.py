@@ -34,6 +34,9 @@ commands:
   replicas add HOST:PORT    fill an empty server, and point it at the cluster's Service
   replicas verify HOST:PORT compare a replica's data with the source's
   candidates add HOST:PORT  make a server a failover candidate, and update the BinlogCluster; also: retire
+  failover off              turn automatic failover off, and update the BinlogCluster
+  users add NAME            add a user, and update the BinlogCluster and its Secret; see `users --help`
+  passwords rotate --all    change the passwords on the servers and in the Secrets
   binlogs undo GTID         take a transaction back on the source; `binlogs search` finds it
   leader show               show the leader; also: transfer [POD]
   source show               show the source; also: stop, start
@@ -52,15 +55,34 @@ UNSUPPORTED: Final[Mapping[str, str]] = {
     **{command: _RUN_LOCALLY.format(command) for command in ("certs", "completion", "demo", "node", "setup")},
     "init": "the operator bootstraps clusters. If it needs help, `kubectl get blc` shows the command to run",
     "config apply": "the operator writes the nodes' files. Change the BinlogCluster instead: `kubectl edit blc`",
-    "users": "the users are spec.access.users of the BinlogCluster, and their passwords are in the Secret of "
-    "spec.access.usersSecretRef. Edit those (docs/reference/kubernetes.md#users)",
-    "passwords": "the passwords are in the BinlogCluster's Secrets, which the pods follow without a restart. Edit "
-    "those (docs/reference/kubernetes.md#passwords)",
     "members add": _EDIT_SPEC,
     "members remove": _EDIT_SPEC,
     "source set": _EDIT_SPEC,
 }
 """Commands that do not apply to a BinlogCluster, each with its alternative."""
+
+
+class Needs(NamedTuple):
+    """What a command needs besides the admin API and routes to the servers."""
+
+    spec: bool = False  # it changes the BinlogCluster in the place of a cluster's directory
+    node: bool = False  # it points a server at the cluster, so --node defaults to the replicas' Service
+
+
+SERVER_COMMANDS: Final[Mapping[str, Needs]] = {
+    "binlogs undo": Needs(),
+    "candidates add": Needs(spec=True, node=True),
+    "candidates retire": Needs(spec=True),
+    "failover": Needs(spec=True),
+    "passwords": Needs(spec=True),
+    "replicas add": Needs(node=True),
+    "replicas verify": Needs(),
+    "source drain": Needs(),
+    "source rejoin --rebuild": Needs(node=True),
+    "source rejoin --rewind": Needs(node=True),
+    "users": Needs(spec=True),
+}
+"""The commands that log in to servers: a group, a command, or a command with one of its flags."""
 
 _SWITCH_FLAGS: Final = ("--force", "--accept-purged", "--reset-log")
 
@@ -136,15 +158,14 @@ def _run(arguments: Sequence[str]) -> int:
         leader = subprocess.run(ask, capture_output=True, text=True, check=False).stdout
         with _server_routes(kubectl):
             return _run_on_pod(kubectl, leader, words, "") if leader else _kingbus(words)
-    is_repair = command == "source rejoin" and not {"--rewind", "--rebuild"}.isdisjoint(words)
-    is_filling = command in ("replicas add", "candidates add") or is_repair
-    if command in ("replicas verify", "binlogs undo", "source drain", "candidates retire") or is_filling:
+    rows = (*(f"{command} {flag}" for flag in given), command, words[0])
+    if needs := next((SERVER_COMMANDS[row] for row in rows if row in SERVER_COMMANDS), None):
         cluster = _find_cluster(kubectl, options.cluster)
-        if is_filling and "--node" not in given:
+        if needs.node and "--node" not in given:
             words.append(f"--node={cluster.service}")
         pod = cluster.leader if options.pod == "leader" else options.pod
         with _server_routes(kubectl):
-            edited = cluster.name if words[0] == "candidates" else None
+            edited = cluster.name if needs.spec else None
             return _run_on_pod(kubectl, pod or cluster.any_pod, words, cluster.health, edited)
 
     health = ""

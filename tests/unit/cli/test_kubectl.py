@@ -161,8 +161,6 @@ def test_refused_source_switch_restores_the_spec(kubectl: Kubectl) -> None:
         ("certs db1", "`kingbus certs`"),
         ("members add orders-3:7401", "`kubectl edit blc`"),
         ("config apply", "`kubectl edit blc`"),
-        ("users add cdc", "spec.access.users"),
-        ("passwords rotate --all", "Secrets"),
         ("source switch db2", "HOST:PORT"),
         ("source switch db2:3306 --user=me", "spec.source"),
     ],
