@@ -1210,6 +1210,48 @@ spec:
                   replicas:
                     type: ClusterIP
                     port: 3306
+              networkPolicy:
+                description: Who may connect to the nodes.
+                type: object
+                properties:
+                  mode:
+                    description: 'Open: everyone may reach the MySQL and admin ports, even in a namespace that denies by default.
+                      Restricted: only the nodes, the operator, the cluster''s jobs and the peers in from may. Disabled: the
+                      operator deletes its policy.'
+                    type: string
+                    enum:
+                    - Open
+                    - Restricted
+                    - Disabled
+                    default: Open
+                  from:
+                    description: The peers that mode Restricted also admits, as in a NetworkPolicy. Name the replicas, the
+                      source and its candidates, other readers, and Prometheus.
+                    type: array
+                    maxItems: 64
+                    items:
+                      properties: {ipBlock: {properties: {cidr: {type: string}, except: {items: {type: string}, type: array}},
+                          type: object}, namespaceSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string},
+                                  operator: {type: string}, values: {items: {type: string}, type: array}}, type: object},
+                              type: array}, matchLabels: {additionalProperties: {type: string}, type: object}}, type: object},
+                        podSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {
+                                    type: string}, values: {items: {type: string}, type: array}}, type: object}, type: array},
+                            matchLabels: {additionalProperties: {type: string}, type: object}}, type: object}}
+                      type: object
+                  ambient:
+                    description: Also admit the same clients to port 15008, the tunnel of Istio's ambient mode. It leads to
+                      every port, so only the nodes' certificates, or an AuthorizationPolicy of yours, then guard the Raft
+                      port.
+                    type: boolean
+                    default: false
+                x-kubernetes-validations:
+                - rule: self.mode == 'Restricted' || !has(self.from) || size(self.from) == 0
+                  message: 'from applies only to mode Restricted: set that mode, or remove from'
+                  fieldPath: .mode
+                default:
+                  mode: Open
+                  from: []
+                  ambient: false
               monitoring:
                 description: Objects for the Prometheus operator.
                 type: object

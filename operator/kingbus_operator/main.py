@@ -98,16 +98,17 @@ def run_command(
         operator_class=operator_class,
         max_updates=updates_at_once,
         listen_host="[::]" if ":" in os.environ.get("KUBERNETES_SERVICE_HOST", "") else ANY_ADDRESS,
+        operator_namespace=_own_namespace(namespace or "default"),
     )
     watched = [part.strip() for part in namespaces.split(",") if part.strip()]
     try:
-        asyncio.run(run(settings, namespace or _own_namespace(), watched, port))
+        asyncio.run(run(settings, namespace or settings.operator_namespace, watched, port))
     except LoginError as error:
         raise click.ClickException(str(error)) from error
 
 
-def _own_namespace() -> str:
-    return _OWN_NAMESPACE.read_text().strip() if _OWN_NAMESPACE.is_file() else "default"
+def _own_namespace(fallback: str) -> str:
+    return _OWN_NAMESPACE.read_text().strip() if _OWN_NAMESPACE.is_file() else fallback
 
 
 class _JsonFormatter(logging.Formatter):

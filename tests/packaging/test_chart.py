@@ -102,6 +102,14 @@ def test_network_policy_admits_only_listed_peers_and_test_pod() -> None:
     assert mapping(mapping(spec["podSelector"])["matchLabels"]).items() <= pods.items()
 
 
+def test_network_policy_admits_ambient_tunnel_and_probes_on_request() -> None:
+    for ambient, ports, peers in (("null", ["http"], 2), ("true", ["http", 15008], 4)):
+        values = settings("networkPolicy.from[0].ipBlock.cidr=10.0.0.0/8", f"networkPolicy.ambient={ambient}")
+        (rule,) = find(helm.template(CHART, *values), "NetworkPolicy", "kingbus-operator")["spec"]["ingress"]
+        assert [port["port"] for port in rule["ports"]] == ports
+        assert len(rule["from"]) == peers
+
+
 class _Operator(BaseHTTPRequestHandler):
     """A fake of the operator's health and metrics endpoints."""
 

@@ -75,6 +75,8 @@ networkPolicy:
   # The peers, such as Prometheus, that may reach the operator's port 8081 in addition to the kubelet, as in `from` of a
   # NetworkPolicy. If empty, no NetworkPolicy is created and every pod may connect.
   from: []
+  # In Istio's ambient mode: also admits those peers to its tunnel, port 15008, and the probes that it forwards.
+  ambient: false
 
 metrics:
   # A Service for /healthz, /readyz and /metrics of the operator, port 8081.
@@ -113,3 +115,5 @@ exampleCluster:
         name: orders-replicas
     storage:
       size: 50Gi
+    # By default, everyone may reach the MySQL and admin ports. Name the replicas, the candidates and Prometheus:
+    # networkPolicy: {mode: Restricted, from: [{podSelector: {matchLabels: {app: mysql}}}]}

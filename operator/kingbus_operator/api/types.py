@@ -70,6 +70,7 @@ Gtid = Annotated[str, Field(pattern=GTID_PATTERN, max_length=100)]
 Strings = Annotated[dict[str, str], Field(max_length=64)]
 Affinity = Annotated[Json, Field(json_schema_extra={"x-pods": "V1Affinity"})]
 """This type and the next ones take their schemas from ``pods.json``, which ``scripts/pod-schema`` generates."""
+NetworkPolicyPeer = Annotated[Json, Field(json_schema_extra={"x-pods": "V1NetworkPolicyPeer"})]
 PodSecurityContext = Annotated[Json, Field(json_schema_extra={"x-pods": "V1PodSecurityContext"})]
 PodSpec = Annotated[Json, Field(json_schema_extra={"x-pods": "V1PodSpec"})]
 Resources = Annotated[Json, Field(json_schema_extra={"x-pods": "V1ResourceRequirements"})]
@@ -1004,6 +1005,45 @@ class Services(Model):
     )
 
 
+class NetworkPolicyMode(StrEnum):
+    """Whom the cluster's NetworkPolicy admits to the MySQL and admin ports."""
+
+    OPEN = "Open"
+    RESTRICTED = "Restricted"
+    DISABLED = "Disabled"
+
+
+class NetworkPolicy(Model):
+    """The NetworkPolicy of the nodes."""
+
+    RULES = (
+        Rule(
+            "self.mode == 'Restricted' || !has(self.from) || size(self.from) == 0",
+            "from applies only to mode Restricted: set that mode, or remove from",
+            "mode",
+        ),
+    )
+
+    mode: NetworkPolicyMode = Field(
+        default=NetworkPolicyMode.OPEN,
+        description="Open: everyone may reach the MySQL and admin ports, even in a namespace that denies by default. "
+        "Restricted: only the nodes, the operator, the cluster's jobs and the peers in from may. Disabled: the "
+        "operator deletes its policy.",
+    )
+    from_: list[NetworkPolicyPeer] = Field(
+        default_factory=list,
+        alias="from",
+        max_length=64,
+        description="The peers that mode Restricted also admits, as in a NetworkPolicy. Name the replicas, the source "
+        "and its candidates, other readers, and Prometheus.",
+    )
+    ambient: bool = Field(
+        default=False,
+        description="Also admit the same clients to port 15008, the tunnel of Istio's ambient mode. It leads to every "
+        "port, so only the nodes' certificates, or an AuthorizationPolicy of yours, then guard the Raft port.",
+    )
+
+
 class Monitoring(Model):
     """Objects for the Prometheus operator, created if its CRDs are installed."""
 
@@ -1139,6 +1179,7 @@ class Spec(Model):
         "exists.",
     )
     services: Services = Field(default=Services(), description="The Services for replicas.")
+    network_policy: NetworkPolicy = Field(default=NetworkPolicy(), description="Who may connect to the nodes.")
     monitoring: Monitoring = Field(default=Monitoring(), description="Objects for the Prometheus operator.")
     resources: Resources | None = Field(
         default=None,

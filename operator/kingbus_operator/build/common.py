@@ -12,6 +12,7 @@ from kingbus_operator.api.types import Cluster, Json
 
 MANAGER = "kingbus-operator"
 """The field manager of server-side apply, and the value of app.kubernetes.io/managed-by."""
+OPERATOR_NAMESPACE = "kingbus-system"  # where the manifests install the operator by default
 
 POD_NAME_LABEL = "statefulset.kubernetes.io/pod-name"
 ROLE_LABEL = "kingbus.io/role"
@@ -85,6 +86,7 @@ class Inputs:
     lost_filters: frozenset[str] = frozenset()  # users that were meant to have a filter, or more of one
     cluster_domain: str = "cluster.local"
     listen_host: str = ANY_ADDRESS
+    operator_namespace: str = OPERATOR_NAMESPACE
     cluster_id: str = ""  # id of the pods' cluster; empty before bootstrap
 
     @property

@@ -28,7 +28,7 @@ def objects(inputs: Inputs) -> list[Json]:
         leader_service(inputs),
         replicas_service(inputs),
         *source_service(inputs),
-        network_policy(inputs),
+        *network_policy(inputs),
         pod_disruption_budget(inputs),
     ]
     spec = inputs.cluster.spec

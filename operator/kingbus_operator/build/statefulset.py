@@ -52,6 +52,7 @@ _ANNOTATIONS = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
 _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]]] = {
     "replicas": True,
     "services": True,
+    "network_policy": True,
     "monitoring": True,
     "updates": True,
     "operator_class": True,

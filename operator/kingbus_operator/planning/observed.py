@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from kingbus_operator.api.types import Cluster, Json
-from kingbus_operator.build.common import ANY_ADDRESS, OWN, Certificates
+from kingbus_operator.build.common import ANY_ADDRESS, OPERATOR_NAMESPACE, OWN, Certificates
 from kingbus_operator.build.statefulset import CONTAINER
 from kingbus_operator.planning.actions import DeleteBackupJob, Problem
 
@@ -226,6 +226,7 @@ class Desired:
     new_cluster_id: str = ""  # an unused id, in case a cluster has to be bootstrapped
     cluster_domain: str = "cluster.local"
     listen_host: str = ANY_ADDRESS
+    operator_namespace: str = OPERATOR_NAMESPACE
     now: datetime | None = None
     certificate_expiry: str | None = None  # RFC 3339
     update_limit_reached: bool = False  # whether the limit on concurrent updates is taken up by other clusters

@@ -222,6 +222,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         lost_filters=observed.lost_filters,
         cluster_domain=desired.cluster_domain,
         listen_host=desired.listen_host,
+        operator_namespace=desired.operator_namespace,
         cluster_id=own_cluster(observed),
     )
 
@@ -314,7 +315,7 @@ def _revoke_service_access(desired: Desired, observed: Observed, foreign: list[J
 
 def _delete_unused(desired: Desired, observed: Observed, manifests: list[Json]) -> Iterator[Action]:
     wanted = set(map(key_of, manifests))
-    optional = ("PodMonitor", "PrometheusRule", "Certificate", "CronJob")
+    optional = ("PodMonitor", "PrometheusRule", "Certificate", "CronJob", "NetworkPolicy")
     for (kind, name), live in observed.objects.items():
         owner = dig(live, "metadata", "ownerReferences", 0, "uid")
         if kind in optional and (kind, name) not in wanted and owner == desired.cluster.uid:

@@ -18,7 +18,7 @@ from pydantic import ValidationError
 from kingbus_operator.api import API_VERSION, KIND
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.certificates import certificate_expiry, host_names, renew
-from kingbus_operator.build.common import ANY_ADDRESS, Names
+from kingbus_operator.build.common import ANY_ADDRESS, OPERATOR_NAMESPACE, Names
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import HttpNodes, NodeError
 from kingbus_operator.planning.actions import (
@@ -82,6 +82,7 @@ class Settings:
     cluster_domain: str = "cluster.local"
     operator_class: str = ""  # ``spec.operatorClass`` of the clusters that it manages
     listen_host: str = ANY_ADDRESS
+    operator_namespace: str = OPERATOR_NAMESPACE
     max_updates: int = 1  # how many clusters may be updated to a new operator release at the same time
 
 
@@ -176,6 +177,7 @@ class Reconciler:
             new_cluster_id=str(uuid.uuid4()),
             cluster_domain=self._settings.cluster_domain,
             listen_host=self._settings.listen_host,
+            operator_namespace=self._settings.operator_namespace,
             now=now,
             certificate_expiry=certificate_expiry(certificates).strftime(_TIME),
             update_limit_reached=self._update_limit_reached(cache, now),

@@ -87,6 +87,7 @@ INVALID_CREATES: list[tuple[str, object, str]] = [
     ("spec.bootstrap", {"archive": {}}, "bootstrap.archive needs spec.archive"),
     ("spec.podLabels", {"kingbus.io/role": "leader"}, "use names of your own"),
     ("spec.podLabels", {"app.kubernetes.io/name": "other"}, "use names of your own"),
+    ("spec.networkPolicy", {"from": [{"podSelector": {}}]}, "from applies only to mode Restricted"),
     ("spec.monitoring.labels", {"app.kubernetes.io/instance": "other"}, "let Prometheus select by another label"),
     ("metadata.name", "a" * 41, "metadata.name must be at most 40"),
     ("metadata.name", "1st", "metadata.name must be at most 40"),

@@ -20,7 +20,7 @@ patterns, the limits and the rules between fields.
 """
 POD_FIELDS = {
     *("resources", "affinity", "tolerations", "topologySpreadConstraints"),
-    *("podSecurityContext", "securityContext", "podTemplate"),
+    *("podSecurityContext", "securityContext", "podTemplate", "networkPolicy.from"),
 }
 """Fields whose contents Kubernetes documents."""
 
@@ -39,7 +39,7 @@ def rows(schema, prefix=""):
             default = f"`{value if isinstance(value, str) else json.dumps(value)}`"
         text = " ".join(field["description"].split()).replace("|", "\\|").replace("<", "&lt;")
         yield f"| `{prefix}{name}` | {type_of(field)} | {default} | {text} |"
-        if name not in POD_FIELDS:
+        if not {name, prefix + name} & POD_FIELDS:
             yield from rows(field.get("items", field), f"{prefix}{name}{'[]' if 'items' in field else ''}.")
 
 

@@ -60,7 +60,7 @@ def test_every_field_is_described_and_has_only_structural_keywords() -> None:
     allowed |= {"x-kubernetes-list-type", "x-kubernetes-list-map-keys", "nullable"}
     for path, schema in _nodes(_schema()):
         assert set(schema) <= allowed | {"x-kubernetes-int-or-string"}, path
-        pods = re.match(
+        pods = path.startswith(".spec.networkPolicy.from[].") or re.match(
             r"\.spec\.(.*resources|\w*[aA]ffinity|tolerations|topology\w+|\w*ecurityContext|podTemplate)\b.*\.", path
         )
         if path.count(".") > 1 and not path.endswith("[]") and not pods:

@@ -181,6 +181,7 @@ CHANGES: dict[str, list[Any]] = {
     "archive": [{"url": "s3://binlogs/orders"}], "bootstrap": [{"archive": {}}],
     "serviceAccountAnnotations": [{"a": "b"}],
     "services": [{"leader": {"port": 1}}], "monitoring": [{"podMonitor": False}], "resources": [{}],
+    "networkPolicy": [{"mode": "Restricted"}],
     "nodeSelector": [{"a": "b"}], "affinity": [{"nodeAffinity": {}}], "tolerations": [[{"operator": "Exists"}]],
     "topologySpreadConstraints": [[]], "priorityClassName": ["high"], "podAnnotations": [{"a": "b"}],
     "podLabels": [{"a": "b"}], "podSecurityContext": [{}], "securityContext": [{}], "podTemplate": [{"spec": {"a": 1}}],

@@ -10,7 +10,11 @@ spec:
     matchLabels: {{- include "kingbus.selector" $ | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{protocol: TCP, port: http}]
+    - ports:
+        - {protocol: TCP, port: http}
+        {{- if $.Values.networkPolicy.ambient }}
+        - {protocol: TCP, port: 15008}
+        {{- end }}
       from:
         {{- toYaml . | nindent 8 }}
         # `helm test`
@@ -18,4 +22,9 @@ spec:
             matchLabels:
               app.kubernetes.io/instance: {{ $.Release.Name }}
               app.kubernetes.io/component: test
+        {{- if $.Values.networkPolicy.ambient }}
+        # The addresses that Istio's ambient mode gives the kubelet's probes.
+        - ipBlock: {cidr: 169.254.7.127/32}
+        - ipBlock: {cidr: "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128"}
+        {{- end }}
 {{- end }}
