@@ -16,7 +16,7 @@ from kingbus_node.api.source import WaitsFor
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.failover.monitor import MAX_LAG
 from kingbus_node.failover.outlook import BEHIND, rewind_first, summarize_rejoin
-from kingbus_node.failover.protection import Reason
+from kingbus_node.failover.protection import Reason, describe_refill
 from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
@@ -213,8 +213,8 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
         elif server.state == "down":
             yield Finding(f"{name} is down", server.error, f"Start it, or {_RETIRE_ADVICE}")
         elif server.state == "refused":
-            refill = f"If it has lost its data, run `kingbus candidates add {server.server}`"
-            yield Finding(f"{name} cannot be polled", server.error, f"Fix that, or {_RETIRE_ADVICE}. {refill}")
+            advice = f"{describe_refill(server.server)}. Otherwise fix that, or {_RETIRE_ADVICE}"
+            yield Finding(f"{name} cannot be polled", server.error, advice)
         elif (rejoin := server.rejoin) is not None and not rejoin.state.is_closed and rejoin.reason:
             yield Finding(f"{name} {summarize_rejoin(rejoin)}", rejoin.reason, rejoin.advice)
         elif server.errant_gtids:
@@ -225,7 +225,7 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
         elif server.state == "detached":
             advice = f"Run `kingbus source rejoin {server.server}`, or {_RETIRE_ADVICE}"
             if server.role == "candidate":  # rejoining would leave out the data that is older than the binlogs
-                advice += f". If it is empty, use `kingbus replicas add {server.server}` instead"
+                advice += f". {describe_refill(server.server)} instead"
             yield Finding(f"{name} is not a replica", advice=advice)
         elif server.obstacle and is_protected:  # or else the finding about protection comes first
             yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", f"Fix that, or {_RETIRE_ADVICE}")

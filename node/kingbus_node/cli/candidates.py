@@ -36,6 +36,13 @@ def candidates() -> None:
 
 @candidates.command("add")
 @click.argument("server", metavar="HOST:PORT", type=ServerAddress())
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="First delete the data of a server that is no replica, such as the tables of an init script. It lists that "
+    "data, and asks.",
+)
+@click.option("--yes", is_flag=True, help="Replace its data without asking.")
 @failover_option
 @rejoin_option
 @replica_option
@@ -60,6 +67,8 @@ def add_candidate(
     node_ca: str,
     fill: FillOptions,
     form: Format,
+    *,
+    replace: bool,
 ) -> None:
     """Make an empty server or a replica a candidate, and wait until it can be promoted.
 
@@ -70,7 +79,7 @@ def add_candidate(
     with needs_node_extra():
         from kingbus_node.jobs.changes.candidates import add
     request = add.AddCandidateRequest(
-        server, fill, mode, rejoin, replicas, ignored_replicas, user, password_file, node_ca
+        server, fill, mode, rejoin, replicas, ignored_replicas, user, password_file, node_ca, replace
     )
     with job.running(server) as context:
         result = add.add_candidate(context, request)

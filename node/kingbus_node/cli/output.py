@@ -41,6 +41,7 @@ _DROP_ORDER = ("admin", "priority", "closed", "version", "user", "server id", "s
 """The columns to drop on a narrow terminal, in this order. After them, columns are dropped from the right."""
 _GAP = 2
 _AFTER_COMMA = re.compile(r",(?=\S)")
+_PLUGIN_COMMAND = re.compile(r"`kingbus (?=(?:candidates|failover|replicas|source|status)\b)")
 _BIDI_CONTROLS = (0x61C, 0x200E, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x206A))
 """Bidirectional controls and Unicode line separators, with which one name could pose as another."""
 _CONTROLS: Mapping[int, str] = {
@@ -55,7 +56,14 @@ _CONTROLS_IN_JSON: Mapping[int, str] = {
 
 def printable(value: str, *, lines: bool = False) -> str:
     """Escape control characters, so that a server cannot move the cursor or forge rows. `lines` keeps newlines."""
-    return value.translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
+    return _as_typed(value).translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
+
+
+def _as_typed(text: str) -> str:
+    """Spell the commands in a message as the user of ``kubectl kingbus`` must type them."""
+    context = click.get_current_context(silent=True) if "`kingbus " in text else None
+    is_plugin = context is not None and context.find_root().info_name == "kubectl kingbus"
+    return _PLUGIN_COMMAND.sub("`kubectl kingbus ", text) if is_plugin else text
 
 
 def as_json(value: object, *, indent: int | None = None) -> str:

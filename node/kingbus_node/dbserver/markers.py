@@ -72,6 +72,11 @@ def has_placeholder(server: Queries) -> bool:
     )
 
 
+def replace_command(server: object) -> str:
+    """Name the one command that makes a candidate of a server that has lost its disk, whatever it has got since."""
+    return f"`kingbus candidates add {server} --replace`"
+
+
 def read_marks(server: Queries) -> tuple[Mark, ...]:
     """Return the server's marks, the graver one first."""
     names = ", ".join(map(quote, Mark))

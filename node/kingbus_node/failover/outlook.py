@@ -19,7 +19,7 @@ from kingbus_node.api.source import WaitsFor
 from kingbus_node.failover.faults import Kind, Obstacle, failover_obstacle, source_fault
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.protection import Reason, unprotected_reasons, why_no_failover, why_not_replica
+from kingbus_node.failover.protection import Reason, unprotected_reasons, why_no_failover, why_not_replica, why_stranger
 from kingbus_node.failover.rejoin_decisions import current_rejoin
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
@@ -151,6 +151,8 @@ def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacl
     if status.is_drained or status.identity.key == source_identity(state):  # it may be the source under another name
         return ServerHealth(name, role, "up", obstacle=obstacle)
     is_comparable = status.dialect.flavor is state.flavor
+    if is_comparable and (stranger := why_stranger(endpoint, status, state)):
+        return ServerHealth(name, role, "detached", obstacle=stranger)
     errant = seen.errant_gtids(status) if is_comparable else ""
     if status.upstream is not None:
         return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle, behind=poll.is_behind)

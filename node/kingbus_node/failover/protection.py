@@ -18,6 +18,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.markers import replace_command
 from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.source.metadata import source_identity
@@ -57,7 +58,8 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     """
     status = poll.current
     if status is None:
-        yield f"cannot be polled: {poll.error}" if poll.failed else _why_silent(poll, "is not responding")
+        advice = f". {describe_refill(endpoint)}" if poll.refused and not poll.run_by_others else ""
+        yield f"cannot be polled: {poll.error}{advice}" if poll.failed else _why_silent(poll, "is not responding")
         return
     if status.is_drained:
         yield describe_drained(endpoint)
@@ -67,6 +69,9 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
         return
     if state.metadata.by_position:
         yield "cannot be compared with the source without GTIDs"
+        return
+    if stranger := why_stranger(endpoint, status, state):
+        yield stranger  # alone, because its remedy is also that of all other problems
         return
     yield from filter(None, (why_marked(endpoint, status), *status.blockers, *status.other_readers, status.backup))
     if unfenced := why_starts_unfenced(endpoint, status, state):
@@ -94,6 +99,24 @@ def _why_silent(poll: LastPoll, stale: str) -> str:
     return "has not been polled yet" if poll.status is None else stale
 
 
+def describe_refill(server: object) -> str:
+    """Return the advice for a server that refuses the login, so that the leader cannot tell whether it is empty."""
+    return f"If it has lost its data, run {replace_command(server)}"
+
+
+def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> str | None:
+    """Return the problem of a server that is no replica, and has never had the cluster's data, or None."""
+    gtids = status.gtids
+    if status.upstream is not None or status.unfinished or not state.executed:
+        return None
+    was_source = status.identity.key in source_identities(state).values()
+    if (gtids.executed or gtids.applied) and (was_source or compare(gtids, state).shares_history()):
+        return None
+    if was_source and status.dialect.has_server_uuid:  # a MariaDB keeps its identity when it loses its disk
+        return None
+    return f"has none of this cluster's transactions. To make it a copy of the source, run {replace_command(endpoint)}"
+
+
 def describe_errant(endpoint: Address, errant: str) -> str:
     return f"has errant transactions: {errant}. To undo them, run `kingbus source rejoin {endpoint} --rewind`"
 
@@ -112,7 +135,7 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
     if _may_be_empty(status, state):
         return (
             "may lack the source's data: it is not a replica, and neither has GTIDs to compare yet. If it is empty, "
-            f"fill it with `kingbus replicas add {endpoint}`"
+            f"fill it with {replace_command(endpoint)}"
         )
     former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
     skips = f"has the same server_id {status.identity.server_id} as"
@@ -165,7 +188,7 @@ def why_starts_unfenced(endpoint: Address, status: PolledServer, state: LogState
 def _replication_problems(endpoint: Address, status: PolledServer, state: LogState, server_id: int) -> Iterator[str]:
     upstream = status.upstream
     if upstream is None:
-        command = "source rejoin" if status.gtids.executed or status.gtids.applied else "replicas add"
+        command = "source rejoin" if status.gtids.executed or status.gtids.applied else "candidates add"
         yield f"does not replicate from this cluster: make it a replica with `kingbus {command}`"
         return
     if not is_this_cluster(upstream, state, server_id):

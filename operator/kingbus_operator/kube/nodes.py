@@ -208,7 +208,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         replicas=len(dig_list(status, "replicas")),
         protected=_parse_protection(status.get("protected")),
         archive=_archive(status.get("archive")),
-        health=(state, text) if state and text else None,
+        health=(state, _for_plugin(text)) if state and text else None,
         version=_text(status.get("version")),
         cluster=_text(status.get("cluster_id")) or "",
         incarnation=_text(status.get("disk")) or "",
@@ -265,7 +265,12 @@ def _config(status: object) -> ConfigView | None:
 def _parse_protection(status: object) -> tuple[str, str] | None:
     state = _text(dig(status, "state"))
     why = "; ".join(map(str, dig_list(status, "reasons")[:20]))
-    return None if state is None else (state, why[:_MAX_TEXT_LENGTH])
+    return None if state is None else (state, _for_plugin(why)[:_MAX_TEXT_LENGTH])
+
+
+def _for_plugin(text: str) -> str:
+    """Spell the commands in a node's advice as they are typed on Kubernetes."""
+    return text.replace("`kingbus ", "`kubectl kingbus ")
 
 
 def _archive(status: object) -> ArchiveView | None:

@@ -149,8 +149,14 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
         reader.follow(ADD, RUN)
         reader.watch(ADD, CHECK, until="^Protected +yes$")
         assert source_settings(reader).failover.rejoin == "clean"
+        db3.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a SERIAL)", "INSERT INTO shop.t VALUES (1e9)")
+        assert "--replace`" in failing(reader, "kingbus candidates add db3:3306", 1)
+        replace = "kingbus candidates add db3:3306 --replace"
+        assert "the database shop, with 1 table\n" in failing(reader, f"{replace} </dev/null", 1)
+        assert db3.sql("SELECT User FROM mysql.user WHERE User LIKE 'kingbus%'") == []
+        assert (db3.value("SELECT a FROM shop.t"), len(source_settings(reader).servers)) == (10**9, 2)
         with supervised(db3):  # from here on, the leader must not rejoin a server that the test has detached
-            assert "gets a copy of" in reader.type("kingbus candidates add db3:3306 --rejoin manual")
+            assert "gets a copy of" in reader.type(f"{replace} --yes --rejoin manual")
     for server in (db2, db3):
         wait_caught_up(db1, server)
         assert server.sql("SELECT * FROM shop.t") == db1.sql("SELECT * FROM shop.t")
@@ -179,6 +185,12 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
     db3.sql("INSERT INTO shop.t VALUES ()")
     for server in (db1, db2):
         wait_caught_up(db3, server)
+
+    db2.sql("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
+    assert "may be in use" in failing(reader, "kingbus candidates add db2:3306", 1)
+    db2.sql("INSERT INTO shop.t VALUES (1e9)")
+    assert "that the cluster lacks" in failing(reader, "kingbus candidates add db2:3306 --replace --yes", 1)
+    assert (db2.value("SELECT MAX(a) FROM shop.t"), len(source_settings(reader).servers)) == (10**9, 2)
 
 
 @pytest.mark.timeout(900)

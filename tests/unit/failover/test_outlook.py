@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -25,6 +26,7 @@ from kingbus_node.admin.health import assess
 from kingbus_node.api.failover import Protection
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
@@ -137,7 +139,23 @@ def test_candidate_that_needs_work_is_a_finding(poll, age, summaries):
 def test_candidate_that_is_not_a_replica_may_need_to_be_filled():
     servers = server_health(observation({OTHER: MARIADB}))
     (finding,) = assess(replace(STATUS, servers=servers)).findings
-    assert "`kingbus replicas add db2:3306`" in finding.advice
+    assert "`kingbus candidates add db2:3306 --replace`" in finding.advice
+
+
+@pytest.mark.parametrize(
+    "poll",
+    [
+        LastPoll(None, "access denied", refused=True),
+        LastPoll(MARIADB),
+        LastPoll(replace(MARIADB, gtids=ServerGtids(MariadbState.parse("0-2-3")))),
+    ],
+    ids=["no account", "empty", "init script"],
+)
+def test_server_that_has_lost_its_disk_gets_one_command(poll):
+    made = observation({OTHER: poll}, flavor=Flavor.MARIADB, log="0-1-5")
+    (finding,) = assess(replace(STATUS, servers=server_health(made))).findings
+    for text in (str(finding), *made.candidates()[0].reasons):
+        assert re.findall("`(.*?)`", text) == ["kingbus candidates add db2:3306 --replace"]
 
 
 def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protects_the_source():
@@ -148,7 +166,8 @@ def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protect
 
 def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
     known = {"server_ids": {"2": ["id:other", "db0:3306"]}}
-    made = observation({OTHER: MARIADB}, flavor=Flavor.MARIADB, log="0-1-5", metadata=known)
+    copy = replace(MARIADB, gtids=ServerGtids(MariadbState.parse("0-1-5")))
+    made = observation({OTHER: copy}, flavor=Flavor.MARIADB, log="0-1-5", metadata=known)
     (finding,) = assess(replace(STATUS, servers=server_health(made))).findings
     assert finding.summary == "the candidate db2:3306 cannot become a replica"
     assert str(finding).endswith("Run `kingbus source rejoin db2:3306 --rebuild`")
@@ -162,9 +181,9 @@ def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_sourc
 
     for log in ("", "0-1-5"):
         (problem,) = problems(MARIADB, log)
-        assert "`kingbus replicas add" in problem
+        assert " --replace`" in problem
     assert problems(MARIADB, sources={"2": ["server_id:2", str(OTHER)]}) == []
-    assert "replicas add" not in "".join(problems(replace(MARIADB, upstream=Upstream("n1", 3307, "repl"))))
+    assert "candidates add" not in "".join(problems(replace(MARIADB, upstream=Upstream("n1", 3307, "repl"))))
 
 
 def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():

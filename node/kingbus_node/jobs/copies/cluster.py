@@ -84,6 +84,14 @@ class ClusterView:
         source = self.state.metadata.source
         return ServerIdentity(source.server_id, source.server_uuid.lower())
 
+    def was_source(self, identity: ServerIdentity) -> bool:
+        return identity.key in (known.identity for known in self.state.metadata.known_sources.values())
+
+    def rebuild_command(self, server: object) -> str:
+        """Name the command that rebuilds a server. Without an archive, it has no backup to load."""
+        donor = "" if self.state.metadata.archive else f" --from {self.source}"
+        return f"`kingbus source rejoin {server} --rebuild{donor}`"
+
     def refresh(self) -> None:
         self.state = self.read_state()
 

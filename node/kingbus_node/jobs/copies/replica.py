@@ -64,6 +64,12 @@ class NewReplica:
         self._observer, self._source_login = session.observer, source_login(session, options)
         self._source_variables = stored_variables(cluster.state.metadata)
 
+    def check(self, account: ReplicationAccount) -> None:
+        """Refuse what would keep `add` from filling the server once that is empty, and has a free server_id."""
+        check_account(self._session, self._cluster, account)
+        with contextlib.ExitStack() as stack:
+            plan_replica(self._context, self._session, self._cluster, self._options, Command.ADD, stack, is_early=True)
+
     def add(self, account: ReplicationAccount) -> FillReport | None:
         """Fill an empty server, and let it catch up. Return None if it already was a replica."""
         session, cluster = self._session, self._cluster

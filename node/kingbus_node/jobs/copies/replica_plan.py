@@ -21,6 +21,7 @@ from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import check_fixed_settings
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.dbserver.markers import replace_command
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.backups import choose_backup, unusable
 from kingbus_node.jobs.copies.clone import clone_obstacle
@@ -66,11 +67,17 @@ def plan_replica(
     options: FillOptions,
     command: Command,
     stack: contextlib.ExitStack,
+    *,
+    is_early: bool = False,
 ) -> ReplicaPlan:
-    """Return the plan. `stack` closes its donor. Raises OperationError, ServerError and StoreError."""
+    """Return the plan. `stack` closes its donor. `is_early`: the server may yet be emptied, and get another server_id.
+    Raises OperationError, ServerError and StoreError.
+    """
     variables, record = session.variables(), _read_record(session, command)
-    is_new = record is None and command is Command.ADD
+    is_new = record is None and command is Command.ADD and not is_early
     _check_server(session, variables, cluster, command, is_new=is_new)
+    if record is None and command is Command.ADD:
+        refuse_taken_uuid(session, variables, cluster)
     if record is not None and _can_continue(session, cluster, options, record):
         position, at = read_position(session), resume_position(session, ReplicaChannel(session, default=True), record)
         check_replica_time_zone(session, cluster, position, at)
@@ -144,14 +151,13 @@ def _check_server(
     if command is Command.REBUILD:
         allowed |= Use.SOURCE  # a former source may not have noticed that its readers are gone
     refuse_if_in_use(session, variables, [cluster.source], allowed)
-    if is_new:
-        if not is_empty(session):
-            raise OperationError(
-                f"{name} has data, in {', '.join(list_databases(session)[:3])}. Use an empty server, or for a former "
-                "source, `kingbus source rejoin`",
-                Reason.NOT_EMPTY,
-            )
-        refuse_taken_uuid(session, variables, cluster)
+    if is_new and not is_empty(session):
+        advice = f". To make it a candidate and delete that data, run {replace_command(name)}"
+        raise OperationError(
+            f"{name} has data, in {', '.join(list_databases(session)[:3])}. Use an empty server, or for a former "
+            f"source, `kingbus source rejoin`{advice if cluster.has_failover else ''}",
+            Reason.NOT_EMPTY,
+        )
     check_fixed_settings(session, variables, stored_variables(cluster.state.metadata), cluster.state.timestamp)
     if filters := configured_filters(session, variables):
         raise OperationError(

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.api.failover import Candidate, Primary
-from kingbus_node.dbserver.dba.databases import is_empty
+from kingbus_node.dbserver.dba.databases import is_empty, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.position import read_position
@@ -24,19 +24,21 @@ from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError, read_channels
 from kingbus_node.dbserver.managed.upstream import upstream_of
-from kingbus_node.dbserver.markers import PROVISION_LOCK
+from kingbus_node.dbserver.markers import PROVISION_LOCK, replace_command
+from kingbus_node.jobs.changes.candidates.replacement import Replacement, has_cluster_history
 from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare_servers
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
-from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import find_account
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.replica import NewReplica
-from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome, RejoinRequest, rejoin_server
+from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
+from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome, RejoinRequest, refuse_if_unjoinable, rejoin_server
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
@@ -63,6 +65,7 @@ class AddCandidateRequest:
     user: str | None = None
     password_file: Path | None = None
     node_ca: str = ""
+    replaces_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +86,7 @@ class _Contents(Enum):
     EMPTY = auto()
     HALF_FILLED = auto()  # its accounts and tables tell nothing yet
     DATA = auto()
+    UNWANTED = auto()  # data that the user wants replaced
 
 
 class _Addition:
@@ -99,20 +103,27 @@ class _Addition:
         if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
         needs_fill = contents is not _Contents.DATA
-        fill = self._check_copy_early() if needs_fill else None
-        if needs_fill and not self._context.dry_run:
-            if contents is _Contents.EMPTY:
-                first = self._prepare(lists_candidates=False)
-                self._files.reread()
-                if first.awaits_gtids or first.servers[1].has_work:
-                    return _stopped(first)
-            self._fill(fill or self._choose_copy(), self._observer)
+        with self._replacing() if contents is _Contents.UNWANTED else contextlib.nullcontext() as replacement:
+            fill = self._check_copy_early() if needs_fill else None
+            if replacement is not None:
+                replacement.confirm(self._context.confirm)
+            if needs_fill and not self._context.dry_run:
+                if contents is not _Contents.HALF_FILLED:
+                    first = self._prepare(lists_candidates=False, replaces_data=replacement is not None)
+                    self._files.reread()
+                    if first.awaits_gtids or first.servers[1].has_work:
+                        return _stopped(first)
+                fill = fill or self._choose_copy()
+            if replacement is not None:
+                replacement.empty()
+        if fill is not None and not self._context.dry_run:
+            self._fill(fill, self._observer)
         # Also after a fill, which has replaced the server's accounts with those of a copy.
-        result = self._prepare(lists_candidates=True)
+        result = self._prepare(lists_candidates=True, replaces_data=replacement is not None and self._context.dry_run)
         if result.awaits_gtids or result.servers[1].option_lines:
             return _stopped(result)
         if needs_fill and self._context.dry_run:  # its script prepares the server only once
-            self._preview_fill(fill)
+            self._preview_fill(fill if replacement is None else None)
         # It names the nodes that the user must restart, and on every run those whose release cannot tell.
         if self._deployment.apply() and self._find_listed(self._client.primary()) is None:
             return AddCandidateResult([_AGAIN])
@@ -141,7 +152,11 @@ class _Addition:
     def _inspect(self) -> _Contents:
         cluster = read_cluster(self._client)
         if self._server == cluster.source:  # `prepare` knows it under any other name
-            raise OperationError(f"{self._server} is the source. Name a replica or an empty server", Reason.IN_USE)
+            raise OperationError(
+                f"{self._server} is the source. Name a replica or an empty server. If the source has lost its data, "
+                "run `kingbus source promote` first",
+                Reason.IN_USE,
+            )
         with self._session(Job.INSPECT, self._observer) as session:
             command = unfinished_command(session)
             if command is Command.ADD:
@@ -152,12 +167,41 @@ class _Addition:
                 )
             channels = read_channels(session)
             if not channels and is_empty(session):
+                refuse_if_in_use(session, session.variables(), (), Use.FENCED)
                 return _Contents.EMPTY
+            if not channels and self._request.replaces_data:
+                return _Contents.UNWANTED
             if filtered := cluster.find_filtered(session):
                 raise OperationError(f"{self._server} {filtered.describe('Empty it first')}", Reason.FILTERED)
             if channels:
                 self._refuse_unpromotable(channels)
+            if session.dialect.flavor is cluster.flavor:  # `prepare` refuses the other
+                self._refuse_unjoinable(session, cluster, channels)
+            if self._request.replaces_data:
+                self._observer.note(f"{self._server} is a replica, so it keeps its data.")
             return _Contents.DATA
+
+    def _refuse_unjoinable(self, session: DbaSession, cluster: ClusterView, channels: Sequence[ChannelStatus]) -> None:
+        """Refuse now what `_rejoin` would refuse after the server and the settings were changed."""
+        if not channels and not has_cluster_history(session, cluster):
+            raise OperationError(
+                f"{self._server} has data, in {', '.join(list_databases(session)[:3])}, but none of this cluster's "
+                "transactions. Nothing was changed. Check its address. To delete that data, run "
+                f"{replace_command(self._server)}",
+                Reason.NOT_EMPTY,
+            )
+        if cluster.by_position or replicates_from(session, cluster):
+            return
+        if not cluster.errant_gtids(session, read_position(session)):
+            refuse_if_unjoinable(session, cluster)
+
+    @contextlib.contextmanager
+    def _replacing(self) -> Iterator[Replacement]:
+        with self._session(Job.FILL, self._observer) as session:
+            cluster = read_cluster(self._client)
+            if session.dialect.flavor is not cluster.flavor:
+                raise OperationError(f"{self._server} is not of the source's flavor, MySQL or MariaDB", Reason.SETTINGS)
+            yield Replacement(session, cluster)
 
     def _refuse_unpromotable(self, channels: Sequence[ChannelStatus]) -> None:
         """Refuse a replica with a delay, filters or several sources, which only its administrator may remove."""
@@ -168,7 +212,7 @@ class _Addition:
                 Reason.SETTINGS,
             )
 
-    def _prepare(self, *, lists_candidates: bool) -> PrepareResult:
+    def _prepare(self, *, lists_candidates: bool, replaces_data: bool) -> PrepareResult:
         options = self._request
         with self._session(Job.INSPECT, self._observer) as session:
             own_login = session.login
@@ -181,6 +225,7 @@ class _Addition:
             ignored_replicas=options.ignored_replicas,
             logins={self._server: own_login},
             lists_candidates=lists_candidates,
+            replaces_data=replaces_data,
             awaits_restarts=True,
         )
         return prepare_servers(self._context, request, self._files, self._logins[-1])
@@ -197,7 +242,7 @@ class _Addition:
         try:
             return self._choose_copy()
         except OperationError as error:
-            if error.reason not in (Reason.SETTINGS, Reason.IN_USE):  # such as a server_id, which it is yet to get
+            if error.reason is not Reason.IN_USE:  # such as the source's server_id, which `prepare` changes
                 raise
             return None
 
@@ -205,10 +250,10 @@ class _Addition:
         """Return the options that fill the server, once they have passed all checks. Without a backup, the donor is the
         source: a candidate could not be promoted while it is being copied.
         """
-        fill, silent = self._request.fill, Observer(dry_run=True)
+        fill = self._request.fill
         if not (fill.donor or fill.backup or fill.archive):
             try:
-                self._fill(fill, silent)
+                self._check_fill(fill)
             except (OperationError, StoreError, OSError) as error:
                 if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
                     raise
@@ -216,8 +261,13 @@ class _Addition:
                 self._observer.note(f"No backup fits, so {self._server} gets a copy of {fill.donor}.")
             else:
                 return fill
-        self._fill(fill, silent)
+        self._check_fill(fill)
         return fill
+
+    def _check_fill(self, fill: FillOptions) -> None:
+        account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
+        with self._session(Job.FILL, Observer(dry_run=True)) as session:
+            NewReplica(self._context, session, cluster, fill).check(account)
 
     def _fill(self, fill: FillOptions, observer: Observer) -> None:
         account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)

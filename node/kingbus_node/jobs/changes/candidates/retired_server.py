@@ -47,7 +47,7 @@ def close(session: DbaSession, cluster: ClusterView, accounts: Collection[str]) 
         if not access.is_read_only:
             observer.step(f"Make {name} read-only")
             server.set_read_only()
-    elif read_identity(session).key in (known.identity for known in metadata.known_sources.values()):
+    elif cluster.was_source(read_identity(session)):
         observer.step(f"Fence {name}, which was the source and is no replica")
         if session.dialect.has_set_persist:
             server.persist_fencing()

@@ -148,6 +148,8 @@ class _Preparation:
         reader, admin = configuration.name_accounts(files, request, self._servers)
         self._refuse_unsuitable(failover=admin is not None)
         for server in self._candidates:
+            if self._is_replaced(server):
+                continue
             with naming(server.address):
                 refuse_unrelated(server, source, is_listed=server.address in listed or self._reads_cluster(server))
         self._plan_semi_sync(reader, admin, is_new=is_new)
@@ -177,7 +179,8 @@ class _Preparation:
 
     def _with_failover(self, reader: NodeAccount, admin: NodeAccount) -> PrepareResult:
         files, source = self._files, self._source
-        empty = [server for server in self._candidates if not server.channels and is_empty(server.session)]
+        detached = [server for server in self._candidates if not server.channels]
+        empty = [server for server in detached if self._is_replaced(server) or is_empty(server.session)]
         self._plan_settings(admin, empty)
         gtids = self._plan_gtids()
         if source.lacks_gtids and gtids is None:
@@ -224,6 +227,9 @@ class _Preparation:
                 problem = "is MariaDB, and automatic failover needs MySQL. Use --failover manual"
             if problem:
                 raise OperationError(f"{server.address} {problem}", Reason.SETTINGS)
+
+    def _is_replaced(self, server: ServerPlan) -> bool:
+        return self._request.replaces_data and server.address in self._request.candidates
 
     def _reads_cluster(self, server: ServerPlan) -> bool:
         """Return whether the server and the cluster both say so. On MariaDB, all clusters may have one server_id."""

@@ -28,4 +28,5 @@ class PrepareRequest:
     directory: Path = Path()  # for the cluster's files, which need not exist yet
     logins: Mapping[Address, Login] = field(default_factory=dict)  # for servers that lack the source's accounts
     lists_candidates: bool = True  # false to leave source.failover in the files as it is
+    replaces_data: bool = False  # the named candidates count as empty, because the caller will empty them
     awaits_restarts: bool = False  # also leave it so while a candidate lacks lines in my.cnf

@@ -11,12 +11,13 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError
 from kingbus_node.api.failover import RejoinCheck
 from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import ReplicationAccount
-from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.report import FillReport
@@ -69,6 +70,11 @@ def rejoin_server(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
         return _attempt(context, request)
 
 
+def refuse_if_unjoinable(session: DbaSession, cluster: ClusterView) -> None:
+    """Raise the OperationError with which `rejoin_server` would refuse a server's role, once the cluster manages it."""
+    ReturningServer(session, _EarlyLeader(cluster, session.address), cluster)
+
+
 def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
     address, fill, logins = request.server, request.fill, read_logins(context, request.fill)
     job = Job.FILL if request.rebuild else Job.REWIND
@@ -118,3 +124,14 @@ class _LeaderClient:
         except AdminError:
             return False
         return True
+
+
+class _EarlyLeader(_LeaderClient):
+    """Answers in the place of the leader, which checks only the servers that it manages."""
+
+    def __init__(self, cluster: ClusterView, server: Address) -> None:
+        super().__init__(cluster.client, server)
+        self._cluster = cluster
+
+    def check(self, identity: ServerIdentity) -> RejoinCheck:
+        return RejoinCheck(self._cluster.was_source(identity), (), (), "")

@@ -25,6 +25,7 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.markers import replace_command
 from kingbus_node.failover.protection import is_this_cluster, source_identities
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
@@ -139,7 +140,7 @@ class ReturningServer:
         if not self.shares_history and not (self.check.was_source and has_only_own_gtids):
             return (
                 "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "
-                "empty it and run `kingbus replicas add`"
+                f"run {replace_command(self.address)}, which deletes that data"
             )
         if status.access.mode is AccessMode.READ_WRITE and upstream is None and not self.check.was_source:
             return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"

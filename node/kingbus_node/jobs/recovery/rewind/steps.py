@@ -51,10 +51,8 @@ _MAX_LISTED: Final = 20
 
 
 def rebuild_advice(refusal: CannotUndoError, server: object, cluster: ClusterView) -> str:
-    """Name the command that rebuilds a server. Without an archive, it has no backup to load."""
-    donor = "" if cluster.state.metadata.archive else f" --from {cluster.source}"
     verb = "Or run" if refusal.has_remedy else "Run"
-    return f"{verb} `kingbus source rejoin {server} --rebuild{donor}`, which replaces its data"
+    return f"{verb} {cluster.rebuild_command(server)}, which replaces its data"
 
 
 class RejoinRun:
