@@ -1,4 +1,8 @@
-"""A substitute for the official MySQL image, which the local cluster cannot pull: the cached MySQL on Debian."""
+"""A substitute for the official MySQL image, which the local cluster cannot pull: the cached MySQL on Debian.
+
+It has that image's paths, user and option files, and mysql_entrypoint.sh sets up a new server with the same effects.
+It does not switch from root to that user, and ignores the variables that Kingbus's manifests do not use.
+"""
 
 from __future__ import annotations
 
@@ -11,31 +15,57 @@ from kingbus_node.demo.servers import releases
 
 IMAGE = "localhost/kingbus-e2e-mysql:8.4"
 
-# What the entrypoint of the official image does with MYSQL_ALLOW_EMPTY_PASSWORD, reduced to what the tests need.
-# With --no-defaults, the server would also ignore the settings of SET PERSIST.
-_ENTRYPOINT = """#!/bin/sh -e
-test "$MYSQL_ALLOW_EMPTY_PASSWORD"
-server="mysqld --defaults-file=/dev/null --basedir=/opt/mysql --datadir=/var/lib/mysql --secure-file-priv=NULL"
-server="$server --plugin-dir=/opt/mysql/lib/plugin --lc-messages-dir=/opt/mysql/share/mysql --innodb-use-native-aio=OFF"
-[ -d /var/lib/mysql/mysql ] || $server "$@" --initialize-insecure
-exec $server "$@"
+_PROGRAMS = "mysqld", "mysql", "mysqladmin", "mysqldump", "mysql_tzinfo_to_sql"
+_OPTIONS = """[mysqld]
+datadir = /var/lib/mysql
+socket = /var/run/mysqld/mysqld.sock
+pid-file = /var/run/mysqld/mysqld.pid
+secure-file-priv = /var/lib/mysql-files
+skip-name-resolve
+# These are for the cached build, and for a machine that runs many servers.
+basedir = /opt/mysql
+plugin-dir = /opt/mysql/lib/plugin
+lc-messages-dir = /opt/mysql/share/mysql
+innodb-use-native-aio = OFF
+
+[client]
+socket = /var/run/mysqld/mysqld.sock
+
+!includedir /etc/mysql/conf.d/
 """
+_DIRECTORIES = {
+    "/var/lib/mysql": ("999:999", "1777"),
+    "/run/mysqld": ("999:999", "1777"),
+    "/var/lib/mysql-files": ("999:999", "750"),
+    "/etc/mysql/conf.d": ("0:0", "755"),
+    "/docker-entrypoint-initdb.d": ("0:0", "755"),
+}
 
 
-def build(builder: Buildah) -> str:
+def build(builder: Buildah, name: str = IMAGE) -> str:
     """Build the image and return its name."""
     root = releases.ensure("mysql-8.4", print).directory / "root"
     container = builder.run("from", "--pull-never", *builder.policy(), builder.base())
+
+    def add(source: Path, target: str, *options: str) -> None:
+        builder.run("add", "--quiet", *options, container, str(source), target)
+
     try:
         with tempfile.TemporaryDirectory() as scratch:
-            entrypoint = Path(scratch) / "entrypoint"
-            entrypoint.write_text(_ENTRYPOINT)
-            builder.run("add", "--quiet", "--chmod=755", container, str(entrypoint), "/entrypoint")
-        for part in ("bin/mysqld", "bin/mysql", "bin/mysqladmin", "bin/mysqldump", "lib", "share/mysql"):
-            builder.run("add", "--quiet", container, str(root / part), f"/opt/mysql/{part}")
-        settings = ["--env", "PATH=/opt/mysql/bin:/usr/bin:/bin", "--entrypoint", '["/entrypoint"]', "--cmd", ""]
-        builder.run("config", *settings, container)
-        builder.run("commit", "--quiet", *builder.policy(), container, IMAGE)
+            options, parent = Path(scratch, "my.cnf"), Path(scratch, "parent")
+            options.write_text(_OPTIONS)
+            add(options, "/etc/my.cnf", "--chmod=644")
+            for path, (owner, mode) in _DIRECTORIES.items():
+                directory = parent / Path(path).name  # the mode applies only to what is inside the source
+                directory.mkdir(parents=True)
+                add(parent, str(Path(path).parent), f"--chown={owner}", f"--chmod={mode}")
+                directory.rmdir()
+        add(Path(__file__).with_name("mysql_entrypoint.sh"), "/usr/local/bin/docker-entrypoint.sh", "--chmod=755")
+        for part in (*(f"bin/{program}" for program in _PROGRAMS), "lib", "share/mysql"):
+            add(root / part, f"/opt/mysql/{part}")
+        path = "PATH=/opt/mysql/bin:/usr/local/bin:/usr/bin:/bin"
+        builder.run("config", "--env", path, "--entrypoint", '["docker-entrypoint.sh"]', "--cmd", "mysqld", container)
+        builder.run("commit", "--quiet", *builder.policy(), container, name)
     finally:
         builder.run("rm", container)
-    return IMAGE
+    return name

@@ -1,0 +1,133 @@
+# The preStop hook: the output of `kingbus source drain --print kubernetes`, for the StatefulSet `mysql`.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: mysql}
+spec:
+  template:
+    spec:
+      terminationGracePeriodSeconds: 300  # for the hook and the server's shutdown
+      containers:
+        - name: mysql  # the database's container
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    #!/bin/sh
+                    # Drains the MySQL or MariaDB server on this machine before it stops, as `kingbus source drain` does.
+                    #
+                    # It marks the server, waits for Kingbus to switch over, and fences the server whether or not that has happened.
+                    # Arguments go to the client. The login is root with the password from the image's variables, or else the client's own.
+                    #   KINGBUS_DRAIN_TIMEOUT  seconds to wait for Kingbus (20)
+                    #   KINGBUS_DRAIN_CLIENT   the client program (mariadb or mysql)
+
+                    fail() {
+                        echo "kingbus-drain: $1" >&2
+                        exit 1
+                    }
+
+                    pause() {
+                        sleep 0.2 2>/dev/null || sleep 1
+                    }
+
+                    # systemd also runs ExecStop after the server has ended by itself.
+                    [ -n "${SERVICE_RESULT:-}" ] && [ -z "${MAINPID:-}" ] && exit 0
+
+                    client=${KINGBUS_DRAIN_CLIENT:-$(command -v mariadb || command -v mysql)}
+                    [ -n "$client" ] || fail "found no mariadb or mysql in PATH, so the server is not fenced. Set KINGBUS_DRAIN_CLIENT"
+                    limit=$(command -v timeout)
+                    seconds=${KINGBUS_DRAIN_TIMEOUT:-20}
+                    case $seconds in *[!0-9]* | 0?*)
+                        echo "kingbus-drain: KINGBUS_DRAIN_TIMEOUT is not a number of seconds: using 20" >&2
+                        seconds=20
+                    esac
+
+                    # An option file may name another host, such as the load balancer.
+                    host=--host=localhost
+                    for option; do
+                        case $option in -h* | --host | --host=*) host= ;; esac
+                    done
+
+                    # Runs the statements in $1, with the other arguments for the client. A fence ends this session too, so it tries again.
+                    sql() (
+                        statements=$1
+                        shift
+                        if [ -n "$as_root" ]; then
+                            [ -z "$password" ] || export MYSQL_PWD="$password"
+                            set -- "$@" --user=root
+                        fi
+                        send() {
+                            printf 'SET SESSION sql_mode = 0;\n%s\n' "$statements" |
+                                ${limit:+"$limit" 10} "$client" "$@" $host --connect-timeout=5 --batch --skip-column-names --skip-table
+                        }
+                        for _ in 1 2; do
+                            send "$@" 2>/dev/null
+                            status=$?
+                            [ $status = 1 ] || exit $status  # it has succeeded, or timed out
+                            pause
+                        done
+                        send "$@"
+                    )
+
+                    password=${MARIADB_ROOT_PASSWORD:-${MYSQL_ROOT_PASSWORD:-}}
+                    file=${MARIADB_ROOT_PASSWORD_FILE:-${MYSQL_ROOT_PASSWORD_FILE:-}}
+                    [ -z "$password" ] && [ -n "$file" ] && password=$(cat "$file")
+                    as_root=${password:+yes}${MARIADB_ALLOW_EMPTY_ROOT_PASSWORD:-}${MYSQL_ALLOW_EMPTY_PASSWORD:-}
+                    version=$(sql 'SELECT VERSION();' "$@")
+                    if [ -z "$version" ] && [ -n "$as_root" ]; then  # the variables hold only the first password that root had
+                        as_root=
+                        version=$(sql 'SELECT VERSION();' "$@")
+                    fi
+
+                    case $version in
+                    '')
+                        fail "cannot log in, so the server is not fenced. Check that it is running, and the login"
+                        ;;
+                    *MariaDB*)
+                        variable=init_slave
+                        own="CAST(@@GLOBAL.init_connect AS BINARY)"
+                        signal="'SIGNAL SQLSTATE ''08004'' SET MESSAGE_TEXT = ''closed: Kingbus opens this server when it is the source'''"
+                        is_fenced="LEFT($own, 6) = 'SIGNAL'"
+                        fence="init_connect = IF($is_fenced, $own, CONCAT_WS('; ', $signal, NULLIF($own, '')))"
+                        ;;
+                    *)
+                        variable=init_replica
+                        is_fenced=@@GLOBAL.offline_mode
+                        fence="offline_mode = 1"
+                        ;;
+                    esac
+
+                    mark="'/* kingbus: drained */'"
+                    own="CAST(IFNULL(@@GLOBAL.$variable, '') AS BINARY)"
+                    if sql "SET GLOBAL $variable = IF(LEFT($own, 22) = $mark, $own, CONCAT($mark, $own));" "$@"; then
+                        # Only a source has semi-sync on, and Kingbus fences it last.
+                        waiting="SHOW GLOBAL VARIABLES WHERE Value = 'ON' AND NOT ($is_fenced)
+                            AND Variable_name IN ('rpl_semi_sync_source_enabled', 'rpl_semi_sync_master_enabled');"
+                        deadline=$(($(date +%s) + seconds))
+                        while [ -n "$(sql "$waiting" "$@")" ]; do
+                            if [ "$(date +%s)" -ge $deadline ]; then
+                                echo "kingbus-drain: Kingbus has not fenced the server within $seconds s: fencing it now" >&2
+                                break
+                            fi
+                            pause
+                        done
+                    fi
+
+                    sql "SET GLOBAL $fence;" "$@" || fail "the server is not fenced. Log in as an administrator"
+
+                    # The session that waits for an acknowledgement is killed last: MariaDB then reports success to the commits behind it.
+                    clients="SELECT CONCAT('KILL ', id, ';') FROM information_schema.PROCESSLIST
+                        WHERE id <> CONNECTION_ID() AND user NOT IN ('system user', 'event_scheduler')
+                        AND command NOT IN ('Daemon', 'Killed') AND command NOT LIKE 'Binlog Dump%'"
+                    all="LIMIT 1000000;"  # whatever sql_select_limit is
+                    for _ in 1 2 3 4 5; do  # a client that was logging in shows up in a later round
+                        others=$(sql "$clients AND IFNULL(state, '') NOT LIKE '%semi-sync ACK%' $all" "$@") || break
+                        kills=${others:-$(sql "$clients AND state LIKE '%semi-sync ACK%' $all" "$@")}
+                        [ -z "$kills" ] || sql "$kills" "$@" --force 2>/dev/null || break  # a session may have ended already
+                        is_killed=yes
+                        [ -n "$others" ] || break
+                    done
+                    [ -n "${is_killed:-}" ] || fail "the server refuses new clients, but the old ones may still be connected"
+                  - kingbus-drain  # options for the client can follow

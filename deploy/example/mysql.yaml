@@ -1,0 +1,74 @@
+# Every pod with a new volume starts as the same empty, read-only server. Its name gives it no role: only Kingbus makes
+# a server writable, and only the one with the source's history.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: mysql-init}
+data:
+  prepare.sh: |
+    # Creates the accounts and settings of `kingbus source prepare --candidate … --rejoin rewind`.
+    MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysql --user=root <<END
+    CREATE USER kingbus IDENTIFIED BY '$SOURCE_PASSWORD' PASSWORD EXPIRE NEVER;
+    GRANT REPLICATION SLAVE, REPLICATION CLIENT, CONNECTION_ADMIN ON *.* TO kingbus;
+    CREATE USER kingbus_admin IDENTIFIED BY '$ADMIN_PASSWORD' PASSWORD EXPIRE NEVER;
+    GRANT REPLICATION SLAVE, REPLICATION CLIENT, RELOAD, PROCESS, EVENT, CONNECTION_ADMIN, SYSTEM_VARIABLES_ADMIN,
+      PERSIST_RO_VARIABLES_ADMIN, REPLICATION_SLAVE_ADMIN, SYSTEM_USER, SET_ANY_DEFINER, SHOW VIEW, TRIGGER, SELECT,
+      INSERT, DELETE, CREATE, DROP, UPDATE, LOCK TABLES, BINLOG_ADMIN, SESSION_VARIABLES_ADMIN, XA_RECOVER_ADMIN
+      ON *.* TO kingbus_admin;
+    GRANT SELECT ON performance_schema.* TO kingbus_admin;
+    INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so';
+    SET PERSIST server_id = 1000 + CRC32(@@server_uuid) % 500000;
+    -- These statements, and the image's time zone tables, would otherwise be errant transactions.
+    RESET BINARY LOGS AND GTIDS;
+    SET PERSIST super_read_only = ON;
+    END
+---
+apiVersion: v1
+kind: Service
+metadata: {name: mysql}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true  # Kingbus must reach a pod that is starting or terminating
+  selector: {app: mysql}
+  ports: [{name: mysql, port: 3306}]
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: mysql}
+spec:
+  serviceName: mysql
+  replicas: 2
+  podManagementPolicy: Parallel
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}  # Only for trying: the data is deleted with the example.
+  selector: {matchLabels: {app: mysql}}
+  template:
+    metadata: {labels: {app: mysql}}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      shareProcessNamespace: true  # lets the tutorial kill mysqld, which as process 1 would ignore that
+      securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {labelSelector: {matchLabels: {app: mysql}}, topologyKey: kubernetes.io/hostname}
+      containers:
+        - name: mysql
+          image: mysql:8.4
+          args: [--gtid-mode=ON, --enforce-gtid-consistency=ON, --mysqlx=OFF, --pid-file=/var/run/mysqld/mysqld.pid]
+          env:
+            - {name: MYSQL_ROOT_PASSWORD, valueFrom: {secretKeyRef: {name: mysql, key: root}}}
+            - {name: SOURCE_PASSWORD, valueFrom: {secretKeyRef: {name: orders-source, key: password}}}
+            - {name: ADMIN_PASSWORD, valueFrom: {secretKeyRef: {name: orders-source-admin, key: password}}}
+          resources: {requests: {cpu: 100m, memory: 512Mi}}
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          # A ping passes on a fenced server. By TCP, it fails while the image sets up a new one.
+          startupProbe: {exec: &ping {command: [mysqladmin, --host=127.0.0.1, ping]}, timeoutSeconds: 5, periodSeconds: 2, failureThreshold: 300}
+          livenessProbe: {exec: *ping, timeoutSeconds: 5, failureThreshold: 12}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/mysql, subPath: data}  # mysqld would refuse a volume's lost+found
+            - {name: init, mountPath: /docker-entrypoint-initdb.d}
+      volumes: [{name: init, configMap: {name: mysql-init}}]
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}
