@@ -668,6 +668,39 @@ spec:
       expression: >-
         variables.applied == variables.before || !variables.applied.matches('"(include|exclude|viewsAndTriggers)":null')
 ---
+# An outdated manifest must not put back a password that `kubectl kingbus` has replaced, or a user that it has removed.
+# Only Secrets that such a command has changed have the label.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: kingbus-operator-passwords
+  labels:
+    app.kubernetes.io/name: kingbus
+    app.kubernetes.io/instance: kingbus
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: kingbus
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: kustomize
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: ["*"]
+        resources: [secrets]
+        operations: [UPDATE]
+    objectSelector:
+      matchExpressions: [{key: kingbus.io/revision, operator: Exists}]
+  variables:
+    - name: revisions
+      expression: >-
+        [oldObject, object].map(one, one.metadata.?labels[?'kingbus.io/revision'].orValue(''))
+        .map(text, text.matches('^[0-9]{1,18}$') ? int(text) : 0)
+  validations:
+    - expression: variables.revisions[0] == 0 || variables.revisions[1] > variables.revisions[0] || object.?data == oldObject.?data
+      messageExpression: >-
+        'this would undo `kubectl kingbus`, which has changed the passwords in this Secret: take it out of your manifests.
+        To change it yourself, first run `kubectl label secret ' + request.name + ' kingbus.io/revision-`'
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
@@ -726,4 +759,19 @@ metadata:
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-filters
+  validationActions: [Deny]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: kingbus-operator-passwords
+  labels:
+    app.kubernetes.io/name: kingbus
+    app.kubernetes.io/instance: kingbus
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: kingbus
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: kustomize
+spec:
+  policyName: kingbus-operator-passwords
   validationActions: [Deny]

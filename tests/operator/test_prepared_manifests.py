@@ -62,7 +62,7 @@ def test_prepared_secrets_and_binlogcluster_are_valid(namespace: Namespace, pool
         written = written.replace(f"127.0.0.1, port: {server.port}}}", f"{name}.mysql, port: 3306}}")
     assert [yaml.safe_load(written)] == [*map(yaml.safe_load, blocks("README.md", "## On Kubernetes", "yaml"))]
 
-    monkeypatch.setattr(SpecRollout, "_is_in_effect", lambda _: True)  # there are no pods; tests/e2e has them
+    monkeypatch.setattr(SpecRollout, "_is_in_effect", lambda *_: True)  # there are no pods; tests/e2e has them
     replace_first_source(shell, tmp_path, on_hosts.servers)
 
 

@@ -90,13 +90,16 @@ def rotate(
         secrets = [
             {
                 "name": one.name,
-                "files": [str(file) for file in one.files],
+                "files": [place.name for place in one.places if not place.command],
                 "old_valid": one.is_old_valid,
                 "old_readers": [reader.id for reader in one.old_readers],
             }
             for one in rotated
         ]
-        changed = (f"Changed {one.description}. It is in {' and '.join(map(str, one.files))}." for one in rotated)
+        changed = (
+            f"Changed {one.description}. It is in {' and '.join(place.name for place in one.places)}."
+            for one in rotated
+        )
         lines = [*(() if job.dry_run else changed), *_describe_kept(rotated)]
         print_outcome({"secrets": secrets}, lines, form, dry_run=job.dry_run)
 

@@ -100,10 +100,12 @@ def add_user(
     options = UserOptions(granted, require_tls, uncompress_events, tables, query_as)
     request = changes.AddUserRequest(name, options, password_file, query_as_password_file, replace)
     with job.running("the source") as context:
-        file = changes.add_user(context, request)
+        place = changes.add_user(context, request)
     if not job.dry_run:
-        message = f"The nodes have the user {name}. Its password is in {file}."
-        print_result({"user": name, "password_file": str(file), "query_as": query_as}, form, printable(message))
+        message = f"The nodes have the user {name}. Its password is in {place.name}"
+        message += f":\n  {place.command}" if place.command else "."
+        where = {"password_command": place.command} if place.command else {"password_file": place.name}
+        print_result({"user": name, **where, "query_as": query_as}, form, printable(message, lines=True))
 
 
 def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_triggers: bool) -> TableFilter | None:
@@ -150,11 +152,11 @@ def remove_user(job: JobOptions, name: str, force: bool, form: Format) -> None:
 @output_option
 @with_job
 def list_users(job: JobOptions, form: Format) -> None:
-    """List the users in the cluster's directory, with their filters and their accounts on the source."""
+    """List the cluster's users, with their filters and their accounts on the source."""
     with needs_node_extra():
         from kingbus_node.jobs.changes.users.entries import ClusterUsers
-    with job.running() as context:
-        listed = ClusterUsers(context.cluster.files()).users.values()
+    with job.running() as context, context.cluster.settings() as files:
+        listed = ClusterUsers(files).users.values()
     columns = ("name", "include", "exclude", "query as", "privileges", "options")
     show([_describe(user) for user in listed], form, Report().table(columns, [_row(user) for user in listed]))
 

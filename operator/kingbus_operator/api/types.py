@@ -346,7 +346,8 @@ class Failover(Model):
         default=None,
         ge=1,
         description="Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates can "
-        "change only together with a higher number, so that an outdated manifest is refused.",
+        "change, and a public key can be removed, only together with a higher number, so that an outdated manifest is "
+        "refused.",
     )
     after: Duration = Field(
         default="10s", description="How long the source must be unreachable before automatic failover starts."
@@ -376,9 +377,11 @@ class Source(Model):
         Rule(
             "!has(oldSelf.failover.revision) || "
             "(has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || "
-            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)",
+            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates && "
+            "oldSelf.publicKeys.all(key, key in self.publicKeys))",
             "this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and "
-            "source.publicKeys from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision",
+            "source.publicKeys from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise "
+            "failover.revision",
             "failover",
         ),
         Rule(
@@ -542,6 +545,12 @@ allows 28 permission checks in all.
 """
 
 
+class PasswordRef(SecretRef):
+    """A Secret with a password."""
+
+    key: SecretKey | None = Field(default=None, description="The Secret's key with the password. Default: password.")
+
+
 class QueryAs(Model):
     """The source account under which a user's queries run."""
 
@@ -551,10 +560,14 @@ class QueryAs(Model):
         description="Name of the account on the source. It must not be the replication account or the failover admin "
         "account.",
     )
-    password_secret_ref: SecretRef = Field(
-        description="Secret with the key password, the account's password. Changes to the Secret apply without a "
-        "restart."
+    password_secret_ref: PasswordRef = Field(
+        description="Secret with the account's password. It may be usersSecretRef, with a key that begins with a dot. "
+        "Changes to the Secret apply without a restart."
     )
+
+    @property
+    def password_key(self) -> str:
+        return self.password_secret_ref.key or "password"
 
 
 def _only_known_fields(*names: str) -> str:
@@ -641,7 +654,8 @@ class User(Model):
         default=None,
         json_schema_extra={"nullable": False},  # the API server drops a null, which the rule would refuse
         description="Pass this user's queries through to the source under this account, so that a CDC tool needs no "
-        "other host. Off by default. Adding or removing it, or naming another Secret, restarts the pods.",
+        "other host. Off by default. Adding or removing it, or naming another Secret, restarts the pods, unless the "
+        "password is in usersSecretRef.",
     )
     tables: Tables | None = Field(
         default=None,
@@ -674,9 +688,17 @@ class Access(Model):
         ),
         Rule(
             "!has(self.users) || !has(self.usersSecretRef) || "
-            "self.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name != self.usersSecretRef.name)",
-            "queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user: put the "
-            "password in a Secret of its own",
+            "self.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name != self.usersSecretRef.name || "
+            "(has(u.queryAs.passwordSecretRef.key) && u.queryAs.passwordSecretRef.key.matches('^[.][^.]')))",
+            "queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user, unless its key "
+            "begins with a dot: choose such a key, or put the password in a Secret of its own",
+            "users",
+        ),
+        Rule(
+            "!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || "
+            "self.users == oldSelf.users",
+            "this would undo `kubectl kingbus users`: copy spec.access from `kubectl get blc -o yaml`. To change the "
+            "users, also raise access.revision",
             "users",
         ),
     )
@@ -691,6 +713,12 @@ class Access(Model):
         max_length=100,
         description="Settings for the users in usersSecretRef. A user that is not listed here has all privileges.",
         json_schema_extra={"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]},
+    )
+    revision: int | None = Field(
+        default=None,
+        ge=1,
+        description="Raised by `kubectl kingbus users`. While it is set, the users can change only "
+        "together with a higher number, so that an outdated manifest is refused.",
     )
     tls: AccessTls = Field(
         default=AccessTls(),
@@ -709,6 +737,12 @@ class Access(Model):
     def query_accounts(self) -> dict[str, QueryAs]:
         """Return ``queryAs`` of each user that has it, sorted by user name."""
         return {user.name: user.query_as for user in sorted(self.users, key=lambda user: user.name) if user.query_as}
+
+    @property
+    def mounted_query_accounts(self) -> dict[str, QueryAs]:
+        """Return the `query_accounts` whose password is not in the users Secret, and so needs a mount of its own."""
+        users = self.users_secret_ref and self.users_secret_ref.name
+        return {name: one for name, one in self.query_accounts.items() if one.password_secret_ref.name != users}
 
 
 class Retention(Model):

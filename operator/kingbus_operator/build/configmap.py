@@ -63,7 +63,9 @@ def _user(inputs: Inputs, user: User) -> Json:
     if user.name in inputs.lost_filters or (user.rewrites_events and not inputs.filters_supported):
         return item | {"privileges": []}  # without an item, it would have all of them
     if user.query_as is not None and user.name not in inputs.query_as_disabled:
-        item["query_as"] = {"user": user.query_as.user, "password_file": f"{QUERY_AS_DIR}/{user.name}"}
+        is_mounted = user.name in inputs.cluster.spec.access.mounted_query_accounts
+        file = f"{QUERY_AS_DIR}/{user.name}" if is_mounted else user.query_as.password_key
+        item["query_as"] = {"user": user.query_as.user, "password_file": file}
     if user.tables is not None:
         given = user.tables.model_dump(exclude_none=True)
         item["tables"] = {key: value for key, value in given.items() if value is not _TABLES_DEFAULTS.get(key)}

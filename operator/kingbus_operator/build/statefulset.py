@@ -61,7 +61,7 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
         **dict.fromkeys(("endpoints", "flavor", "server_id", "semi_sync", "compression", "start", "public_keys"), True),
         "failover": {"revision"},
     },
-    "access": {"users": True, "tls": {"dns_names"}},
+    "access": {"users": True, "revision": True, "tls": {"dns_names"}},
     "storage": {"reclaim"},
     "archive": {"backups"},
 }
@@ -360,10 +360,10 @@ def _query_passwords(inputs: Inputs) -> list[Json]:
     return [
         {
             "name": account.password_secret_ref.name,
-            "items": [{"key": "password", "path": f"{QUERY_AS_DIR}/{name}"}],
+            "items": [{"key": account.password_key, "path": f"{QUERY_AS_DIR}/{name}"}],
             "optional": True,
         }
-        for name, account in inputs.cluster.spec.access.query_accounts.items()
+        for name, account in inputs.cluster.spec.access.mounted_query_accounts.items()
     ]
 
 

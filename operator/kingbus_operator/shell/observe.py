@@ -433,7 +433,7 @@ def _query_as_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]])
                 "separate account on the source"
             )
             problems[name] = Problem("QueryAsAccountReserved", text)
-        elif problem := _problem(cluster, "QueryAs", secret, ("password",), named.get(secret)):
+        elif problem := _problem(cluster, "QueryAs", secret, (account.password_key,), named.get(secret)):
             problems[name] = problem
     return problems
 
@@ -441,7 +441,7 @@ def _query_as_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]])
 def _query_as_unmounted(cluster: Cluster, pods: list[Json]) -> set[str]:
     """Return the users whose ``queryAs`` password some pod does not mount yet. That pod would refuse their logins."""
     mounted = [_projected_paths(pod) for pod in pods if dig(pod, "metadata", "deletionTimestamp") is None]
-    users = cluster.spec.access.query_accounts
+    users = cluster.spec.access.mounted_query_accounts
     return {name for name in users if any(f"{QUERY_AS_DIR}/{name}" not in paths for paths in mounted)}
 
 

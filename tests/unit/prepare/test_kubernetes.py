@@ -23,10 +23,15 @@ SOURCE = {
         "adminSecretRef": {"name": "moco", "usernameKey": "ADMIN", "passwordKey": "ADMIN_PASSWORD"},
     },
 }
+CLUSTER = {"metadata": {"name": "orders"}, "spec": {"source": SOURCE}}
+
+
+def read_secret(name: str) -> dict[str, bytes]:
+    return SECRETS.get(name, {})
 
 
 def test_files_have_only_the_named_keys_and_convert_back_unchanged(tmp_path):
-    contents = kubernetes.files_of({"source": SOURCE}, SECRETS.__getitem__, (10, 11))
+    contents, _ = kubernetes.files_of(CLUSTER, read_secret, (10, 11))
     assert not {b"root's", b"the server's"} & {*contents.values()}
     for name, content in contents.items():
         write_private(tmp_path / name, content)
@@ -36,9 +41,9 @@ def test_files_have_only_the_named_keys_and_convert_back_unchanged(tmp_path):
     assert (read_user(settings), settings.tls.mode, settings.tls.cert) == ("reader", "verify-identity", None)
     named = settings.password_file, settings.failover.admin_user_file, settings.failover.admin_password_file
     assert [*map(files.read, (*named, settings.tls.ca))] == [b"reading", b"boss", b"managing", b"the CA"]
-    assert kubernetes.changed_source(SOURCE, files, SECRETS.__getitem__) == SOURCE
+    assert kubernetes.changed_source(CLUSTER, files, read_secret) == SOURCE
 
 
 def test_missing_key_is_named():
     with pytest.raises(ConfigError, match=r"(?s)Secret moco.*expected the key REPL_PASSWORD"):
-        kubernetes.files_of({"source": SOURCE}, lambda _: {}, (10, 11))
+        kubernetes.files_of(CLUSTER, lambda _: {}, (10, 11))

@@ -395,7 +395,8 @@ spec:
                             fieldPath: .host
                       revision:
                         description: Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates
-                          can change only together with a higher number, so that an outdated manifest is refused.
+                          can change, and a public key can be removed, only together with a higher number, so that an outdated
+                          manifest is refused.
                         type: integer
                         minimum: 1
                         format: int64
@@ -472,9 +473,10 @@ spec:
                 - credentialsSecretRef
                 x-kubernetes-validations:
                 - rule: '!has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)
-                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)'
+                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates &&
+                    oldSelf.publicKeys.all(key, key in self.publicKeys))'
                   message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
-                    from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision'
+                    from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise failover.revision'
                   fieldPath: .failover
                 - rule: self.failover.mode == 'Off' || size(self.endpoints) == 1
                   message: 'with failover, source.endpoints must name exactly one server: keep the current source there, and
@@ -562,7 +564,7 @@ spec:
                         queryAs:
                           description: Pass this user's queries through to the source under this account, so that a CDC tool
                             needs no other host. Off by default. Adding or removing it, or naming another Secret, restarts
-                            the pods.
+                            the pods, unless the password is in usersSecretRef.
                           type: object
                           properties:
                             user:
@@ -572,14 +574,20 @@ spec:
                               minLength: 1
                               maxLength: 80
                             passwordSecretRef:
-                              description: Secret with the key password, the account's password. Changes to the Secret apply
-                                without a restart.
+                              description: Secret with the account's password. It may be usersSecretRef, with a key that begins
+                                with a dot. Changes to the Secret apply without a restart.
                               type: object
                               properties:
                                 name:
                                   description: Name of the Secret.
                                   type: string
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  minLength: 1
+                                  maxLength: 253
+                                key:
+                                  description: 'The Secret''s key with the password. Default: password.'
+                                  type: string
+                                  pattern: ^[-._a-zA-Z0-9]+$
                                   minLength: 1
                                   maxLength: 253
                               required:
@@ -659,6 +667,12 @@ spec:
                           ? 1 : 0)'
                         message: 'a user has an empty or unknown field: expected name, privileges, requireTls, queryAs, tables
                           and uncompressEvents'
+                  revision:
+                    description: Raised by `kubectl kingbus users`. While it is set, the users can change only together with
+                      a higher number, so that an outdated manifest is refused.
+                    type: integer
+                    minimum: 1
+                    format: int64
                   tls:
                     description: The server certificate for replicas. By default the operator's CA issues it, and its ca.crt
                       is in the Secret <name>-tls.
@@ -741,9 +755,14 @@ spec:
                   message: 'at most 10 of access.users may have queryAs: let several tools share a user'
                   fieldPath: .users
                 - rule: '!has(self.users) || !has(self.usersSecretRef) || self.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name
-                    != self.usersSecretRef.name)'
-                  message: 'queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user: put
-                    the password in a Secret of its own'
+                    != self.usersSecretRef.name || (has(u.queryAs.passwordSecretRef.key) && u.queryAs.passwordSecretRef.key.matches(''^[.][^.]'')))'
+                  message: 'queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user, unless
+                    its key begins with a dot: choose such a key, or put the password in a Secret of its own'
+                  fieldPath: .users
+                - rule: '!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || self.users
+                    == oldSelf.users'
+                  message: 'this would undo `kubectl kingbus users`: copy spec.access from `kubectl get blc -o yaml`. To change
+                    the users, also raise access.revision'
                   fieldPath: .users
                 default:
                   users: []

@@ -219,4 +219,40 @@ metadata:
 spec:
   policyName: {{ include "kingbus.everywhere" . }}-filters
   validationActions: [Deny]
+---
+# An outdated manifest must not put back a password that `kubectl kingbus` has replaced, or a user that it has removed.
+# Only Secrets that such a command has changed have the label.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "kingbus.everywhere" . }}-passwords
+  labels: {{- include "kingbus.labels" . | nindent 4 }}
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: ["*"]
+        resources: [secrets]
+        operations: [UPDATE]
+    objectSelector:
+      matchExpressions: [{key: kingbus.io/revision, operator: Exists}]
+  variables:
+    - name: revisions
+      expression: >-
+        [oldObject, object].map(one, one.metadata.?labels[?'kingbus.io/revision'].orValue(''))
+        .map(text, text.matches('^[0-9]{1,18}$') ? int(text) : 0)
+  validations:
+    - expression: variables.revisions[0] == 0 || variables.revisions[1] > variables.revisions[0] || object.?data == oldObject.?data
+      messageExpression: >-
+        'this would undo `kubectl kingbus`, which has changed the passwords in this Secret: take it out of your manifests.
+        To change it yourself, first run `kubectl label secret ' + request.name + ' kingbus.io/revision-`'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ include "kingbus.everywhere" . }}-passwords
+  labels: {{- include "kingbus.labels" . | nindent 4 }}
+spec:
+  policyName: {{ include "kingbus.everywhere" . }}-passwords
+  validationActions: [Deny]
 {{- end }}

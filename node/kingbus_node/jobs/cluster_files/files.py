@@ -16,7 +16,7 @@ import secrets
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from cryptography.hazmat.primitives import serialization
 
@@ -120,6 +120,13 @@ def locked(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
+class Place(NamedTuple):
+    """Where a user finds a password: a file's path, or else words and a shell `command` that prints it."""
+
+    name: str
+    command: str = ""
+
+
 class ClusterFiles:
     """A cluster's directory, and the changes to it, which wait for `write`. Methods raise ConfigError and OSError.
 
@@ -202,6 +209,33 @@ class ClusterFiles:
     def shown(self, path: Path) -> Path:
         """Return a file's path as the user would type it."""
         return self._on_disk(self.home, self._relative(path))
+
+    def describe(self, path: Path) -> str:
+        """Return where a file's content is kept, for a message."""
+        return str(self.shown(path))
+
+    def place(self, path: Path) -> Place:
+        return Place(self.describe(path))
+
+    def owns(self, path: Path) -> bool:
+        """Return whether a file is the cluster's own, which a command may delete."""
+        return self.shown(path).resolve().is_relative_to(self.directory.resolve())
+
+    def obstacle(self, path: Path) -> str:  # noqa: ARG002
+        """Return why the place where a file is kept forbids a change; '' if it does not."""
+        return ""
+
+    def recall(self, name: str) -> bytes | None:
+        """Return what a job has stored with `remember`, or None."""
+        return path.read_bytes() if (path := self.directory / name).exists() else None
+
+    def remember(self, name: str, content: bytes | None) -> None:
+        """Store a job's progress at once, for a later run. None deletes it. The nodes do not get it."""
+        _store_file(self.directory / name, content)
+
+    def write_now(self, path: Path, content: bytes | None) -> None:
+        """Write or delete one file, ahead of the other changes."""
+        _store_file(self.shown(path), content)
 
     def read(self, path: Path) -> bytes | None:
         """Return what a file will hold, or None if it will not exist."""
@@ -374,10 +408,7 @@ class ClusterFiles:
             keys = f" in {', '.join(merge.settings.lost)}" if path.name == CONFIGURATION and merge.settings.lost else ""
             self.notes.append(f"{path} differed{keys} from the hosts' copies, which count. It is now {kept}.")
         for path, content in merge.writes():
-            if content is None:
-                _delete(path)
-            else:
-                write_private(path, content)
+            _store_file(path, content)
         for host in self.hosts:
             for name in layout.inside(filter(None, [self.config_of(host).admin.token_file])):
                 _join(self.directory / name, self.directory / host / name)
@@ -389,6 +420,13 @@ def _refuse_conflicts(merge: Merge | None) -> None:
             "\n".join(conflicts) + "\nNothing was changed. Make the two equal, or undo one of the edits, and run this "
             "again. To give a host a value of its own, edit its copy afterwards"
         )
+
+
+def _store_file(path: Path, content: bytes | None) -> None:
+    if content is None:
+        _delete(path)
+    else:
+        write_private(path, content)
 
 
 def _delete(path: Path) -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import base64
 import copy
+import os
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -22,14 +23,21 @@ from kingbus_node.jobs.cluster_files.files import (
     REPLICAS_USER,
     SOURCE_CA,
     SOURCE_PASSWORD,
+    USERS,
     ClusterFiles,
     Document,
     NodeAccount,
 )
+from kingbus_node.jobs.cluster_files.spec_secrets import REVISION, SecretKey, revision_of
+from kingbus_node.jobs.cluster_files.spec_users import entry_of
 from kingbus_node.jobs.cluster_files.yaml_edit import to_yaml
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.rotating import companions
 from kingbus_node.util.text_files import decode_password
 
+USERS_DIRECTORY: Final = "users"
+TOKEN: Final = "token"
+_ADMIN_FILES: Final = {"admin_user_file": "admin.user", "admin_password_file": "admin.password"}
 _CLUSTER: Final = "binlogcluster.yaml"
 _SECRETS: Final = "secrets.yaml"
 _TLS_MODES: Final = {"verify-ca": "VerifyCA", "verify-identity": "VerifyIdentity"}
@@ -77,9 +85,23 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: NodeAccount, ad
         ) from error
     if cluster != old:
         files.changes[path] = to_yaml(cluster)
-    path, text = path.with_name(_SECRETS), yaml.safe_dump_all(secrets, sort_keys=False, width=1000).encode()
+    path, text = path.with_name(_SECRETS), _secrets_text(_with_revised(secrets, files.directory))
     if not path.exists() or path.read_bytes() != text:
         files.changes[path] = text
+
+
+def _with_revised(secrets: Iterable[Document], directory: Path) -> Iterable[Document]:
+    """Keep what commands have put into a directory's Secrets, such as users. A change raises their revision."""
+    try:
+        revised = {name: one for name, one in _read_secrets(directory).items() if revision_of(one)}
+    except ConfigError:
+        revised = {}  # the file is written anew
+    found = {secret["metadata"]["name"]: secret for secret in secrets}
+    for name, old in revised.items():
+        data = old.get("data", {}) | found.get(name, {}).get("data", {})
+        old["metadata"]["labels"][REVISION] = str(revision_of(old) + (1 if data != old.get("data", {}) else 0))
+        found[name] = old | {"data": data}
+    return found.values()
 
 
 def _new_cluster(name: str, files: ClusterFiles) -> Document:
@@ -122,7 +144,7 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
         candidates += added
         if "revision" in failover:
             failover["revision"] += 1
-    failover.setdefault("adminSecretRef", {"name": f"{cluster['metadata']['name']}-source-admin"})
+    failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
 
 
 def _set_modes(failover: Document, settings: SourceSettings) -> None:
@@ -131,12 +153,27 @@ def _set_modes(failover: Document, settings: SourceSettings) -> None:
         failover["rejoin"] = settings.failover.rejoin.capitalize()
 
 
-def files_of(spec: Document, read_secret: ReadSecret, server_ids: tuple[object, object]) -> dict[str, bytes]:
-    """Return the files that preparing a server needs, by name, for the spec of a running cluster with failover.
+def users_secret(cluster: Document) -> str:
+    """Return the name of the Secret with the users' passwords, or that which the first user would give it."""
+    reference = cluster["spec"].get("access", {}).get("usersSecretRef")
+    return str(reference["name"]) if reference else f"{cluster['metadata']['name']}-replicas"
+
+
+def _admin_reference(name: str) -> Document:
+    return {"name": f"{name}-source-admin"}
+
+
+def files_of(
+    cluster: Document, read_secret: ReadSecret, server_ids: tuple[object, object]
+) -> tuple[dict[str, bytes], dict[str, SecretKey]]:
+    """Return the files that say the same as a BinlogCluster, and the keys of those outside `USERS_DIRECTORY` that a
+    job may write. Both are by the file's name.
 
     `server_ids`: those that the source and the replicas see. Raises ConfigError if a Secret lacks a key.
     """
-    source, files = spec["source"], dict[str, bytes]()
+    spec, users = cluster["spec"], users_secret(cluster)
+    source, passwords = spec["source"], read_secret(users)
+    files, keys = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}, dict[str, SecretKey]()
 
     def file(name: str, reference: Document, key: str) -> str:
         if not (value := read_secret(reference["name"]).get(key)):
@@ -144,87 +181,172 @@ def files_of(spec: Document, read_secret: ReadSecret, server_ids: tuple[object, 
         files[name] = value
         return name
 
-    def account(reference: Document, user: str, password: str) -> tuple[str, str]:
+    def writable(name: str, place: SecretKey) -> str:
+        """Give each key one file, so that accounts with the same password change together."""
+        if place.secret == users:
+            return f"{USERS_DIRECTORY}/{place.key}"
+        if same := next((other for other, key in keys.items() if key == place), None):
+            return same
+        values = read_secret(place.secret)
+        for path, key in zip(*((one, *companions(one)) for one in (Path(name), Path(place.key))), strict=True):
+            keys[str(path)] = SecretKey(place.secret, str(key))
+            files.update({str(path): values[str(key)]} if str(key) in values else {})
+        return name
+
+    def account(reference: Document, user: str, password: str, *, is_used: bool = True) -> tuple[str, str]:
+        user_key, password_key = reference.get("usernameKey", "username"), reference.get("passwordKey", "password")
         if "username" in reference:
             files[user] = reference["username"].encode()
         else:
-            file(user, reference, reference.get("usernameKey", "username"))
-        return user, file(password, reference, reference.get("passwordKey", "password"))
+            user = writable(user, SecretKey(reference["name"], user_key))
+        password = writable(password, SecretKey(reference["name"], password_key))
+        for name, key in ((user, user_key), (password, password_key)) if is_used else ():
+            if not files.get(name):
+                file(name, reference, key)
+        return user, password
 
     user, password = account(source["credentialsSecretRef"], "source.user", SOURCE_PASSWORD)
     settings: Document = {"user_file": user, "password_file": password, "server_id": server_ids[0]}
-    settings |= {"get_public_key": source.get("getPublicKey", False), "failover": {}}
+    settings |= {"get_public_key": source.get("getPublicKey", False)}
     _set_servers(settings, source)
-    if reference := source["failover"].get("adminSecretRef"):
-        user, password = account(reference, "admin.user", "admin.password")
-        settings["failover"] |= {"admin_user_file": user, "admin_password_file": password}
-    if keys := _trusted_keys(source, read_secret):
-        files[PUBLIC_KEYS], settings["public_key_file"] = keys, PUBLIC_KEYS
+    reference = source["failover"].get("adminSecretRef")
+    if source["failover"]["mode"] == "Off":  # turning failover on names these files, and may have begun to
+        account(reference or _admin_reference(cluster["metadata"]["name"]), *_ADMIN_FILES.values(), is_used=False)
+    elif reference:
+        settings["failover"] |= zip(_ADMIN_FILES, account(reference, *_ADMIN_FILES.values()), strict=True)
+    if trusted := _trusted_keys(source, read_secret):
+        files[PUBLIC_KEYS], settings["public_key_file"] = trusted, PUBLIC_KEYS
     mode, reference = source.get("tls", {}).get("mode", "Preferred"), source.get("tls", {}).get("secretRef")
     tls = settings["tls"] = {"mode": {name: key for key, name in _TLS_MODES.items()}.get(mode, mode.lower())}
     if mode in _TLS_MODES.values():
         tls["ca"] = file(SOURCE_CA, reference, reference.get("caKey", "ca.crt"))
     if reference and "caKey" not in reference and read_secret(reference["name"]).keys() >= {"tls.crt", "tls.key"}:
         tls |= {"cert": file("tls.crt", reference, "tls.crt"), "key": file("tls.key", reference, "tls.key")}
-    reference = spec.get("access", {}).get("usersSecretRef")
-    files |= {f"users/{key}": value for key, value in (read_secret(reference["name"]) if reference else {}).items()}
-    serve = {"server_id": server_ids[1], "users_file": "users"}
-    return files | {CONFIGURATION: to_yaml({"serve": serve, "source": settings})}
+
+    def query_file(place: SecretKey) -> str:
+        return os.path.relpath(writable(f"query-as.{len(keys)}", place), USERS_DIRECTORY)
+
+    entries = [entry_of(one, passwords, query_file) for one in spec.get("access", {}).get("users", ())]
+    files.setdefault(f"{USERS_DIRECTORY}/{USERS}", to_yaml(entries))  # the Secret's own list overrides the spec's
+    serve = {"server_id": server_ids[1], "users_file": USERS_DIRECTORY}
+    return files | {CONFIGURATION: to_yaml({"serve": serve, "source": settings, "admin": {"token_file": TOKEN}})}, keys
 
 
-def changed_source(source: Document, files: ClusterFiles, read_secret: ReadSecret) -> Document:
+def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecret) -> Document:
     """Return ``spec.source`` with the servers, modes and public keys that `files_of` has after a command."""
-    settings, changed = files.config.source, copy.deepcopy(source)
+    source, settings = cluster["spec"]["source"], files.config.source
+    changed: Document = copy.deepcopy(source)
     failover = changed["failover"]
     _set_modes(failover, settings)
     endpoints, candidates = _endpoints(settings.endpoints), _endpoints(settings.failover.candidates)
     if (endpoints, candidates) != (source["endpoints"], failover.get("candidates", [])):
-        changed["endpoints"] = endpoints
-        failover |= {"candidates": candidates, "revision": failover.get("revision", 0) + 1}
+        changed["endpoints"], failover["candidates"] = endpoints, candidates
+    if settings.failover.mode != "off" and source["failover"]["mode"] == "Off":
+        changed["semiSync"] = True
+        if settings.failover.admin_user_file is not None:
+            failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
     keys = (settings.public_key_file and files.read(settings.public_key_file)) or b""
     if _new_keys(keys, _trusted_keys(source, read_secret)):
-        changed["publicKeys"] = _new_keys(keys, b"")
+        listed = source.get("publicKeys", [])  # as they are written: the API server compares the text
+        changed["publicKeys"] = listed + _new_keys(keys, "\n".join(listed).encode())
+    if changed != source:
+        failover["revision"] = failover.get("revision", 0) + 1
     return changed
 
 
-def copy_source(source: Document, name: str, running: ClusterFiles, local: ClusterFiles) -> bool:
-    """Change a directory to agree with `changed_source`, if it has this cluster's manifests. Return whether it has.
+def describes(local: ClusterFiles, name: str, running: ClusterFiles) -> bool:
+    """Return whether a directory has the manifests of the cluster that `running` was read from.
 
     Another namespace may have a cluster of the same name, but hardly with the same password.
     """
     if not local.exists or not has_manifests(local.directory):
         return False
-    manifest, files = read_document(local.directory / MANIFESTS / _CLUSTER), (running, local)
-    passwords = {decode_password(one.read(one.config.source.password_file or Path()) or b"") for one in files}
-    if len(passwords) > 1 or not _is_named(manifest, name) or local.config.source.failover.mode == "off":
-        return False
+    own, file = (one.config.source.password_file or Path("none") for one in (local, running))
+    passwords = {decode_password(running.read(one) or b"") for one in (file, companions(file).old)} - {b""}
+    match read_document(local.directory / MANIFESTS / _CLUSTER):
+        case {"metadata": {"name": found}, "spec": {"source": {}}}:
+            return bool(found == name) and decode_password(local.read(own) or b"") in passwords
+    return False
 
-    def edit(cluster: Document) -> None:
-        own = cluster["spec"]["source"]
-        own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
-        failover = own["failover"]
-        failover |= {key: value for key, value in source["failover"].items() if key in ("candidates", "revision")}
-        _set_modes(failover, running.config.source)
+
+def copy_changes(
+    cluster: Document, secrets: Mapping[str, Document], running: ClusterFiles, local: ClusterFiles
+) -> None:
+    """Change a directory that `describes` the cluster, wherever a command has changed that."""
+    source, access = cluster["spec"]["source"], cluster["spec"].get("access", {})
+
+    def edit(manifest: Document) -> None:
+        spec = manifest["spec"]
+        if access.get("revision", 0) > spec.get("access", {}).get("revision", 0):
+            spec.setdefault("access", {}).update({key: access[key] for key in ("usersSecretRef", "users", "revision")})
+        if source["failover"].get("revision", 0) > spec["source"].get("failover", {}).get("revision", 0):
+            _copy_source(source, spec["source"], running, local)
 
     local.change_yaml(Path(MANIFESTS, _CLUSTER), edit)
-    local.change_source(lambda settings: _set_servers(settings, source))  # `prepare` would add a retired server again
+    stored = _read_secrets(local.directory)
+    kept = {*stored, users_secret(cluster), source["failover"].get("adminSecretRef", {}).get("name")}
+    revised = {name: secret for name, secret in secrets.items() if name in kept and revision_of(secret)}
+    for name, secret in revised.items():
+        stored[name] = stored.get(name, _secret({"name": name}, {})) | {"data": secret.get("data", {})}
+        stored[name]["metadata"].setdefault("labels", {})[REVISION] = str(revision_of(secret))
+    if revised:
+        local.set(Path(MANIFESTS, _SECRETS), _secrets_text(stored.values()))
+        for file, content in _passwords(running, local):  # `prepare` writes the Secrets from them
+            local.set(file, content)
+
+
+def _copy_source(source: Document, own: Document, running: ClusterFiles, local: ClusterFiles) -> None:
+    own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
+    failover, copied = own.setdefault("failover", {}), ("candidates", "revision", "adminSecretRef")
+    failover |= {key: value for key, value in source["failover"].items() if key in copied}
+    _set_modes(failover, running.config.source)
+    if source["failover"]["mode"] != "Off" and own.get("semiSync") is False:
+        del own["semiSync"]
+
+    def edit(settings: Document) -> None:
+        _set_servers(settings, source)  # `prepare` would add a retired server again
+        if running.config.source.failover.admin_user_file and not settings["failover"].get("admin_user_file"):
+            settings["failover"] |= _ADMIN_FILES
+            settings.pop("semi_sync", None)
+
+    local.change_source(edit)
     if (path := local.config.source.public_key_file) is not None:
         local.add_keys(path, source.get("publicKeys", ()))
-    return True
 
 
-def _is_named(manifest: object, name: str) -> bool:
-    match manifest:
-        case {"metadata": {"name": found}, "spec": {"source": {"failover": {}}}}:
-            return bool(found == name)
-    return False
+def _passwords(running: ClusterFiles, local: ClusterFiles) -> Iterator[tuple[Path, bytes]]:
+    """Yield the files of a directory from which `add_manifests` takes logins, each with what the cluster has."""
+
+    def logins(files: ClusterFiles, replicas: Path) -> tuple[Path | None, ...]:
+        source = files.config.source
+        return source.password_file, source.failover.admin_user_file, source.failover.admin_password_file, replicas
+
+    theirs = logins(running, Path(USERS_DIRECTORY, REPLICAS_USER))
+    for file, other in zip(logins(local, Path(REPLICAS_PASSWORD)), theirs, strict=True):
+        content = other and running.read(other)
+        if file and content and decode_password(content) != decode_password(local.read(file) or b""):
+            yield file, content
+
+
+def _read_secrets(directory: Path) -> dict[str, Document]:
+    """Return the Secrets in a directory's manifests, by name. Raises ConfigError."""
+    path = directory / MANIFESTS / _SECRETS
+    try:
+        found = yaml.safe_load_all(path.read_bytes()) if path.exists() else ()
+        return {secret["metadata"]["name"]: secret for secret in found if secret}
+    except (yaml.YAMLError, KeyError, TypeError):  # the error would quote a password
+        raise ConfigError(str(path), ["expected Secrets. Correct the file, or delete it"]) from None
+
+
+def _secrets_text(secrets: Iterable[Document]) -> bytes:
+    return yaml.safe_dump_all(secrets, sort_keys=False, width=1000).encode()
 
 
 def _set_servers(settings: Document, source: Document) -> None:
     """Give the section ``source`` of a configuration the servers and modes of ``spec.source``."""
     failover = source["failover"]
     settings["endpoints"] = [*map(str, _addresses(source["endpoints"]))]
-    settings["failover"] |= {
+    settings["failover"] = (settings.get("failover") or {}) | {
         "mode": failover["mode"].lower(),
         "rejoin": failover.get("rejoin", "Manual").lower(),
         "candidates": [*map(str, _addresses(failover.get("candidates", ())))],

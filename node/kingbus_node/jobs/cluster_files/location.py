@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -49,6 +49,10 @@ class ClusterDirectory:
     def files(self) -> ClusterFiles:
         """Read the cluster's files, which need not exist, without locking them."""
         return ClusterFiles(self.path)
+
+    def settings(self) -> AbstractContextManager[ClusterFiles]:
+        """Read the files that `change` would give, for a job that changes nothing."""
+        return nullcontext(self.files())
 
     def archive_config(self) -> ArchiveReaderConfig | None:
         """Return the settings with which the archive is read, or None if there is no configuration."""

@@ -1,20 +1,19 @@
-"""Lets ``kubectl kingbus candidates`` work on a BinlogCluster instead of a cluster's directory.
+"""Lets the commands of ``kubectl kingbus`` work on a BinlogCluster instead of a cluster's directory.
 
-The command gets temporary files that say the same as the spec and its Secrets. Its changes go back in one patch, the
-public keys too: the Secrets may be another tool's, and the API server could not refuse an outdated one.
+The command gets files that say the same as the spec and its Secrets. Passwords go back to their Secrets, and all else
+in one patch of the spec, the public keys too: their Secret may be another tool's. Each change raises a revision, by
+which the API server refuses an outdated manifest.
 """
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import json
-import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -28,11 +27,16 @@ from kingbus_node.jobs.cluster_files.files import (
     write_private,
 )
 from kingbus_node.jobs.cluster_files.location import ClusterDirectory
+from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
+from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
+from kingbus_node.jobs.cluster_files.spec_secrets import Kubectl, Secrets
+from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.waiting import wait_until
 
 _SPEC_DIGEST: Final = "kingbus.io/asked"  # the annotation by which the operator says which spec a pod runs
 _TIMEOUT: Final = 600.0  # pods of an earlier release restart one at a time
 _POLL_INTERVAL: Final = 1.0
+_RELOAD_TIME: Final = 1.0  # for so long, a node goes by the users that it has read
 
 
 class SpecRollout:
@@ -41,109 +45,147 @@ class SpecRollout:
     `reconnect` renews the connection to the admin API, whose pod may have restarted.
     """
 
-    files: ClusterFiles
-    old_nodes = serve_addresses = ()  # the operator upgrades the pods, whose addresses work only within Kubernetes
+    files: SpecFiles
     _client: AdminClient
-    _cluster: Document
-    _local: ClusterFiles
+    _local: ClusterFiles | None
     _observer: Observer
+    _secrets: Secrets
 
     def __init__(self, kubectl: Sequence[str], name: str, reconnect: Callable[[], None]) -> None:
-        self._kubectl, self._name, self._reconnect = kubectl, name, reconnect
+        self._kubectl, self._name, self._reconnect = Kubectl(kubectl), name, reconnect
+        self._checked: Document = {}
+
+    @contextlib.contextmanager
+    def read(self, server_ids: tuple[object, object] = (1, 2)) -> Iterator[SpecFiles]:
+        """Read the BinlogCluster and its Secrets."""
+        cluster, self._secrets = self._kubectl.get("binlogcluster", self._name), Secrets(self._kubectl)
+        with tempfile.TemporaryDirectory(prefix="kubectl-kingbus-") as links:
+            self.files = SpecFiles(Path(links), cluster, self._secrets, server_ids, self._check_users)
+            with contextlib.closing(self.files):
+                yield self.files
 
     @contextlib.contextmanager
     def open(self, directory: Path, client: AdminClient, observer: Observer) -> Iterator[SpecRollout]:
-        """Read the BinlogCluster. `directory` may have its manifests, which `apply` then keeps up to date."""
-        self._cluster, self._client, self._observer = self._get("binlogcluster", self._name), client, observer
-        spec, serving = self._cluster["spec"], client.serving()
-        if spec.get("paused"):
-            raise OperationError(f"{self._name} is paused, so no change would reach its pods. Set spec.paused to false")
-        if spec["source"].get("failover", {}).get("mode") in (None, "Off"):
-            raise OperationError(
-                f"{self._name} has no failover, and so no candidates. To turn it on, run `kubectl kingbus source "
-                f"prepare SOURCE --candidate HOST:PORT -c {self._name}`, and then the commands that it prints"
-            )
-        server_ids = serving.source_server_id, serving.server_id
-        with locked(directory), tempfile.TemporaryDirectory(prefix="kubectl-kingbus-") as scratch:
-            for name, content in kubernetes.files_of(spec, self._secret, server_ids).items():
-                write_private(Path(scratch, name), content)
-            self.files, self._local = ClusterFiles(Path(scratch)), ClusterFiles(directory)
+        """Begin a change. `directory` may have the cluster's manifests, which `apply` then keeps up to date."""
+        self._client, self._observer, serving = client, observer, client.serving()
+        with locked(directory), self.read((serving.source_server_id, serving.server_id)) as files:
+            if files.cluster["spec"].get("paused"):
+                raise OperationError(
+                    f"{self._name} is paused, so no change would reach its pods. Set spec.paused to false"
+                )
+            local = ClusterFiles(directory)
+            self._local = local if kubernetes.describes(local, self._name, files) else None
             try:
                 yield self
             finally:  # a script that turns failover off has the settings that a server had before
-                for script in Path(scratch).glob("*.sql"):
+                for script in files.directory.glob("*.sql"):
                     if not (directory / script.name).exists():
                         create_private_directory(directory)
                         write_private(directory / script.name, script.read_bytes())
+
+    @property
+    def old_nodes(self) -> list[str]:
+        """The pod that the command talks to stands for all: the operator gives them one image."""
+        return [] if self._client.status(local=True).config else [self._name]
+
+    @property
+    def serve_addresses(self) -> list[Address]:
+        pods = (pod for pod in self._pods() if _is_ready(pod))
+        return [Address(f"{pod['spec']['hostname']}.{pod['spec']['subdomain']}", MYSQL_PORT) for pod in pods]
 
     def clients(self) -> dict[str, AdminClient]:
         return {self._name: self._client}
 
     def apply(self) -> None:
-        """Store the changes of `files` in the BinlogCluster, and wait until every ready pod has them."""
-        source = kubernetes.changed_source(self._cluster["spec"]["source"], self.files, self._secret)
-        local = self._local
-        has_manifests = kubernetes.copy_source(source, self._name, self.files, local)
-        if source != self._cluster["spec"]["source"]:
-            self._observer.step(f"Change spec.source of the BinlogCluster {self._name}")
-            if not self._observer.dry_run:
-                self._patch(source)
-            if not has_manifests:
-                self._observer.note(
-                    "Copy source.endpoints, source.failover and source.publicKeys from `kubectl get blc "
-                    f"{self._name} -o yaml` into your manifest. Kubernetes refuses one that would undo this change."
-                )
-        if local.changes:
-            self._observer.step(f"Write {', '.join(map(str, local.changes))}")
-        if not self._observer.dry_run:
-            if local.changes:
-                local.write()
-            self._await_pods()
-            self._reconnect()
+        """Store the changes of `files` in the BinlogCluster and its Secrets, and wait until the pods have them."""
+        files, observer, spec = self.files, self._observer, self.files.cluster["spec"]
+        source = kubernetes.changed_source(files.cluster, files, self._secrets.values)
+        parts = {"source": source, "access": files.changed_access()}
+        changed = {name: part for name, part in parts.items() if part != spec.get(name, {})}
+        for name in changed:
+            observer.step(f"Change spec.{name} of the BinlogCluster {self._name}")
+        if bool(parts["access"].get("users")) != bool(spec.get("access", {}).get("users")):
+            observer.note(
+                "The pods restart one at a time, because spec.access.users gets its first user or loses its last."
+            )
+        if observer.dry_run:
+            self._check_users()
+            return
+        files.write()
+        if changed:
+            files.cluster = self._patch(changed)
+            files.store_secrets()
+        self._update_manifests(changed)
+        self._await_pods()
+        self._reconnect()
 
-    def _patch(self, source: Document) -> None:
-        generation = self._cluster["metadata"]["generation"]
+    def _check_users(self) -> None:
+        """Refuse users that the API server or the nodes would not accept, before a Secret or a server is changed."""
+        access = self.files.changed_access()
+        if access not in (self._checked, self.files.cluster["spec"].get("access", {})):
+            if self.old_nodes:
+                raise OperationError(f"the pods of {self._name} are of an earlier release. Update them first")
+            self._patch({"access": access}, "--dry-run=server")
+            self._checked = access
+
+    def _patch(self, parts: Document, *options: str) -> Document:
+        generation = self.files.cluster["metadata"]["generation"]
         operations = [
             {"op": "test", "path": "/metadata/generation", "value": generation},
-            {"op": "replace", "path": "/spec/source", "value": source},
+            *({"op": "add", "path": f"/spec/{name}", "value": part} for name, part in parts.items()),
         ]
         try:
-            self._cluster = self._run("patch", "binlogcluster", self._name, "--type=json", "-p", json.dumps(operations))
+            arguments = "binlogcluster", self._name, "--type=json", "-p", json.dumps(operations), *options
+            return self._kubectl.document("patch", *arguments)
         except OperationError as error:
-            if self._get("binlogcluster", self._name)["metadata"]["generation"] == generation:
+            if self._kubectl.get("binlogcluster", self._name)["metadata"]["generation"] == generation:
                 raise
             raise OperationError(f"{self._name} was changed meanwhile. Run this command again", Reason.BUSY) from error
 
+    def _update_manifests(self, changed: Document) -> None:
+        if (local := self._local) is not None:
+            kubernetes.copy_changes(self.files.cluster, self._secrets.known, self.files, local)
+            if local.changes:
+                self._observer.step(f"Write {', '.join(map(str, local.changes))}")
+                local.write()
+            return
+        fields = {"source": "source.endpoints, source.failover and source.publicKeys", "access": "spec.access"}
+        for name in changed:
+            self._observer.note_once(
+                f"Copy {fields[name]} from `kubectl get blc {self._name} -o yaml` into your manifest. Kubernetes "
+                "refuses one that would undo this change."
+            )
+        for name in self._secrets.changed:
+            self._observer.note_once(f"Take Secret {name} out of your manifests. Kubernetes refuses its old values.")
+
     def _await_pods(self) -> None:
         self._observer.step("Wait until the pods have the change")
-        if not wait_until(self._is_in_effect, _TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
+        mounted = (
+            MountedFiles(self._kubectl, self._secrets, self.files, self._observer) if self.files.is_tracked else None
+        )
+        if not wait_until(
+            lambda: self._is_in_effect(mounted), _TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt
+        ):
             raise OperationError(
                 f"the pods of {self._name} do not have the change yet: `kubectl describe blc {self._name}` says "
                 "why. Then run this command again"
             )
+        if mounted:
+            self._observer.check_interrupt(_RELOAD_TIME)
 
-    def _is_in_effect(self) -> bool:
-        """A pod that is down reads the new file when it starts."""
-        status = self._get("binlogcluster", self._name)["status"]
-        if status["observedGeneration"] < self._cluster["metadata"]["generation"]:
+    def _is_in_effect(self, mounted: MountedFiles | None) -> bool:
+        """A pod that is down reads the new files when it starts."""
+        status = self._kubectl.get("binlogcluster", self._name)["status"]
+        if status["observedGeneration"] < self.files.cluster["metadata"]["generation"]:
             return False
-        template = self._get("statefulset", self._name)["spec"]["template"]
-        pods = self._get("pods", f"--selector={status['selector']}")["items"]
-        return {_spec_digest(pod) for pod in pods if _is_ready(pod)} == {_spec_digest(template)}
+        template, pods = self._kubectl.get("statefulset", self._name)["spec"]["template"], self._pods()
+        if {_spec_digest(pod) for pod in pods if _is_ready(pod)} != {_spec_digest(template)}:
+            return False
+        running = {pod["metadata"]["name"]: _is_ready(pod) for pod in pods if pod["status"]["phase"] == "Running"}
+        return mounted is None or mounted.are_current(running)
 
-    def _secret(self, name: str) -> dict[str, bytes]:
-        """Return a Secret's values, or none if it does not exist."""
-        data = self._get("secret", name, "--ignore-not-found").get("data", {})
-        return {key: base64.b64decode(value) for key, value in data.items()}
-
-    def _get(self, *arguments: str) -> Document:
-        return self._run("get", *arguments)
-
-    def _run(self, *arguments: str) -> dict[str, Any]:
-        done = subprocess.run([*self._kubectl, *arguments, "-o", "json"], capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise OperationError(f"kubectl {' '.join(arguments[:3])}: {done.stderr.strip()}")
-        return dict(json.loads(done.stdout or "{}"))
+    def _pods(self) -> list[Document]:
+        return list(self._kubectl.get("pods", f"--selector={self.files.cluster['status']['selector']}")["items"])
 
 
 def _spec_digest(pod: Document) -> object:
@@ -160,6 +202,9 @@ class BinlogCluster(ClusterDirectory):
     """A cluster on Kubernetes. Its directory has what ``source prepare`` wrote, and changes go to its spec."""
 
     rollout: SpecRollout
+
+    def settings(self) -> contextlib.AbstractContextManager[ClusterFiles]:
+        return self.rollout.read()
 
     def change(
         self,

@@ -17,6 +17,7 @@ from kingbus_node.jobs.changes.given_password import read_given_password
 from kingbus_node.jobs.changes.passwords.inventory import OwnerKind, Secret, find_secrets, select_secrets, shortest_name
 from kingbus_node.jobs.changes.passwords.nodes import RunningNodes
 from kingbus_node.jobs.changes.passwords.rotation import PasswordsRequest, Rotation
+from kingbus_node.jobs.cluster_files.files import Place
 from kingbus_node.jobs.context import JobContext
 
 
@@ -24,7 +25,7 @@ from kingbus_node.jobs.context import JobContext
 class RotatedSecret:
     name: str  # as on the command line
     description: str
-    files: Sequence[Path]
+    places: Sequence[Place]
     is_old_valid: bool
     old_readers: Sequence[Replica]  # those that may still use the old value
 
@@ -43,7 +44,7 @@ def rotate_passwords(context: JobContext, request: PasswordsRequest) -> Sequence
         kept = rotation.rotate(wanted, given)
         return [
             RotatedSecret(
-                shortest_name(one, secrets), str(one), [*map(files.shown, one.files)], one in kept, kept.get(one, ())
+                shortest_name(one, secrets), str(one), [*map(files.place, one.files)], one in kept, kept.get(one, ())
             )
             for one in wanted
         ]

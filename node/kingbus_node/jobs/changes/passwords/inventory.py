@@ -134,8 +134,10 @@ def _secret(files: ClusterFiles, uses: Sequence[tuple[SecretOwner, Path | None]]
     obstacle = ""
     if any(file is None for _, file in uses):
         obstacle = "it is not in a file of its own. Move it to one, and name that with password_file"
+    elif reasons := [*filter(None, map(files.obstacle, paths))]:
+        obstacle = reasons[0]
     elif outside := [path for path in paths if not files.shown(path).is_relative_to(files.directory)]:
         obstacle = f"{outside[0]} is outside {files.directory}, so the hosts would not get it. Move it there"
     elif missing := [path for path, content in contents.items() if content is None]:
-        obstacle = f"{files.shown(missing[0])} does not exist. Write the current one into it"
+        obstacle = f"{files.describe(missing[0])} does not exist. Write the current one into it"
     return Secret(owners, paths, obstacle)

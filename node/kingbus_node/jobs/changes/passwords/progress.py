@@ -1,7 +1,7 @@
 """The progress of each secret's change, which a later run resumes.
 
 The old and the new secret are in the `companions` of its files, from before any server has the new one until none has
-the old one. The phases are in a file that stays in the cluster's directory.
+the old one. The phases stay with the cluster's files, and the nodes do not get them.
 """
 
 from __future__ import annotations
@@ -15,8 +15,7 @@ from typing import Final
 
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.changes.passwords.inventory import Secret
-from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
-from kingbus_node.store.durable import fsync_directory
+from kingbus_node.jobs.cluster_files.files import ClusterFiles
 from kingbus_node.util.rotating import companions
 
 RECORD: Final = "rotation.json"
@@ -46,18 +45,18 @@ class RotationProgress:
 
     def __init__(self, files: ClusterFiles, *, dry_run: bool) -> None:
         self._files, self._dry_run = files, dry_run
-        self._path = files.directory / RECORD
+        record = files.recall(RECORD)
         try:
-            stored = json.loads(self._path.read_bytes()) if self._path.exists() else {}
+            stored = {} if record is None else json.loads(record)
             self._phases = {str(name): ChangePhase(phase) for name, phase in stored.items()}
         except (ValueError, AttributeError) as error:
-            raise OperationError(f"{self._path} is damaged, or from a later release: {error}") from error
+            raise OperationError(f"{files.directory / RECORD} is damaged, or from a later release: {error}") from error
 
     def current(self, secret: Secret) -> bytes:
         """Return the secret that the clients use."""
         values = {self._read(secret, file) or b"" for file in secret.files}
         if len(values) > 1:
-            names = " and ".join(str(self._files.shown(file)) for file in secret.files)
+            names = " and ".join(map(self._files.describe, secret.files))
             raise OperationError(f"{names} differ, but all hold {secret}. Give them the same content")
         return values.pop()
 
@@ -112,17 +111,12 @@ class RotationProgress:
         try:
             return None if content is None else secret.decode(content)
         except (OSError, ValueError) as error:
-            raise OperationError(f"{self._files.shown(file)}: expected a text file with {secret}") from error
+            raise OperationError(f"{self._files.describe(file)}: expected a text file with {secret}") from error
 
     def _write_files(self) -> None:
         if not self._dry_run:
             self._files.write()
 
     def _store(self) -> None:
-        if self._dry_run:
-            return
-        if self._phases:
-            write_private(self._path, json.dumps(self._phases, indent=2).encode() + b"\n")
-        else:
-            self._path.unlink(missing_ok=True)
-            fsync_directory(self._path.parent)
+        if not self._dry_run:
+            self._files.remember(RECORD, json.dumps(self._phases, indent=2).encode() + b"\n" if self._phases else None)

@@ -23,7 +23,7 @@ from kingbus_node.jobs.changes.prepare.sessions import naming, open_servers
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
 from kingbus_node.jobs.changes.users.logins import check_logins
 from kingbus_node.jobs.changes.users.query_as import QueryAs
-from kingbus_node.jobs.cluster_files.files import write_private
+from kingbus_node.jobs.cluster_files.files import Place
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
@@ -50,8 +50,8 @@ class RemoveUserRequest:
     force: bool = False
 
 
-def add_user(context: JobContext, request: AddUserRequest) -> Path:
-    """Add or change a user on all nodes, and its account on the source. Return the file with its password, which may
+def add_user(context: JobContext, request: AddUserRequest) -> Place:
+    """Add or change a user on all nodes, and its account on the source. Return the place of its password, which may
     be the users file. Raises what `_UsersChange` does.
     """
     with context.cluster.change(context.client, context.observer) as deployment:
@@ -66,6 +66,11 @@ def remove_user(context: JobContext, request: RemoveUserRequest) -> str | None:
         return _UsersChange(context, deployment).remove(request.name, force=request.force)
 
 
+def _mark(action: str, name: str) -> str:
+    """Return the name of the record that exists while a command changes the user's files."""
+    return f".{action}-{quote(name, safe='')}"
+
+
 class _UsersChange:
     """One job's work on a running cluster. Methods raise OperationError, AdminError, ConfigError and OSError."""
 
@@ -73,20 +78,23 @@ class _UsersChange:
         self._context, self._client, self._observer = context, context.client, context.observer
         self._deployment, self._files = deployment, deployment.files
         self._users = ClusterUsers(self._files)
+        if obstacle := self._files.obstacle(self._users.list_file):
+            raise OperationError(f"cannot change the users: {obstacle}")
         self._status = self._client.status(disconnected=True)
 
-    def add(self, request: AddUserRequest) -> Path:
+    def add(self, request: AddUserRequest) -> Place:
         name, options, users = request.name, request.options, self._users
         files = request.password_file, request.account_password_file
         given, for_account = (None if file is None else read_given_password(file) for file in files)
         if options.query_as in reserved_users(self._files.config.source):
             raise OperationError(reserved_user_message(str(options.query_as)), Reason.ACCOUNT)
-        begun = self._mark("adding", name)  # has the password, whose file a kill can leave without its user
+        mark = _mark("adding", name)  # has the password, whose file a kill can leave without its user
+        begun = self._files.recall(mark)
         if name in users.users:
             self._check_change(request, given)
             file, password = users.password_file(name), users.password(name)
         else:
-            password = given or (begun.read_bytes() if begun.exists() else generate_password(()))
+            password = given or begun or generate_password(())
             file = users.store_password(name, password)
         for warning in options.tables.warnings() if options.tables else ():
             self._observer.note(f"Warning: {warning}.")
@@ -99,16 +107,12 @@ class _UsersChange:
                 users.put(credentials, options, account.plan(options.tables, for_account))
                 account.set_up(options.tables)
         if password is not None and name not in users.users and not self._observer.dry_run:
-            write_private(begun, password)
+            self._files.remember(mark, password)
         self._deployment.apply()
         if not self._observer.dry_run:
-            begun.unlink(missing_ok=True)
+            self._files.remember(mark, None)
             self._check_result(name, options, password)
-        return self._files.shown(file) if file else users.shown
-
-    def _mark(self, action: str, name: str) -> Path:
-        """Return the file that exists while a command changes the user's files."""
-        return self._files.directory / f".{action}-{quote(name, safe='')}"
+        return self._files.place(file or users.list_file)
 
     def _check_change(self, request: AddUserRequest, password: bytes | None) -> None:
         name, wanted, users = request.name, request.options, self._users
@@ -141,12 +145,12 @@ class _UsersChange:
     def remove(self, name: str, *, force: bool) -> str | None:
         users, user = self._users, self._users.users.get(name)
         # This tells a repetition from a mistyped name, and lists the files that a kill can leave without their user.
-        begun = self._mark("removing", name)
+        begun = self._files.recall(mark := _mark("removing", name))
         # An interrupted `add` may have left an account, most likely under the user's name.
         account = (user.query_as.user if user.query_as else None) if user else name
         is_needed = bool(account and users.sharing(account, but=name))
         is_made = bool(account) and not is_needed and users.made_password(str(account)) is not None
-        if user is None and not is_made and not begun.exists():
+        if user is None and not is_made and begun is None:
             raise OperationError(f"{users.shown} has no user {name}. Its users are: {', '.join(users.users) or 'none'}")
         if not force:
             self._refuse_if_used(name)
@@ -156,18 +160,18 @@ class _UsersChange:
         elif account and user is not None:
             why = "another user has it" if is_needed else "`kingbus users add` did not create it"
             self._observer.note(f"The account {account} stays on the source, because {why}.")
-        earlier = map(Path, begun.read_text().splitlines()) if begun.exists() else ()
+        earlier = map(Path, (begun or b"").decode().splitlines())
         deleted = users.delete_passwords(name, earlier)
         if not self._observer.dry_run:
-            write_private(begun, "".join(f"{file}\n" for file in deleted).encode())
+            self._files.remember(mark, "".join(f"{file}\n" for file in deleted).encode())
             if users.is_directory:  # there, a password file that outlasts its item would be a user without a filter
                 self._deployment.apply()
         users.unlist(name)
         self._deployment.apply()
         if not self._observer.dry_run:
             self._disconnect(name)
-            self._mark("adding", name).unlink(missing_ok=True)
-            begun.unlink()
+            self._files.remember(_mark("adding", name), None)
+            self._files.remember(mark, None)
         return account if is_made else None
 
     def _readers(self, name: str, *, connected: bool) -> list[Replica]:

@@ -79,18 +79,18 @@ class ClusterUsers:
         self._root = files.config.serve.users_file
         stored = files.shown(self._root)
         self.is_directory = stored.is_dir()
-        self._list = self._root / USERS if self.is_directory else self._root
+        self.list_file = self._root / USERS if self.is_directory else self._root
         try:
             self.users, _ = load_users(stored)
         except UsersError as error:
             raise OperationError(str(error)) from error
-        listed = parse_yaml(decode_text(files.read(self._list) or b"")).value
+        listed = parse_yaml(decode_text(files.read(self.list_file) or b"")).value
         self._entries: dict[str, Entry] = {one["user"]: one for one in listed} if isinstance(listed, list) else {}
 
     @property
-    def shown(self) -> Path:
-        """The list of users, as the user would type it."""
-        return self.files.shown(self._list)
+    def shown(self) -> str:
+        """The list of users, for a message."""
+        return self.files.describe(self.list_file)
 
     def password(self, name: str) -> bytes | None:
         """Return a user's password, or None if there is only a hash."""
@@ -131,7 +131,7 @@ class ClusterUsers:
         return dict(self._entries[name]["query_as"])
 
     def credentials(self, user: str, file: Path) -> Entry:
-        return {"user": user, "password_file": str(file.relative_to(self._list.parent))}
+        return {"user": user, "password_file": str(file.relative_to(self.list_file.parent))}
 
     def put(self, credentials: Entry, options: UserOptions, query_as: Entry | None) -> None:
         """Add a user, or change those of its keys that differ. An existing item keeps its own `credentials`."""
@@ -152,7 +152,7 @@ class ClusterUsers:
             entry = entry | {key: value for key, value in values.items() if key in keys or not is_listed}
             entries[number : number + 1] = [{key: value for key, value in entry.items() if value is not None}]
 
-        self.files.change_yaml(self._list, edit)
+        self.files.change_yaml(self.list_file, edit)
 
     def delete_passwords(self, name: str, earlier: Iterable[Path]) -> list[Path]:
         """Delete a user's password files, if they are in the directory and nothing else names them.
@@ -172,20 +172,18 @@ class ClusterUsers:
         def edit(entries: list[Entry]) -> None:
             entries[:] = [one for one in entries if one["user"] != name]
 
-        self.files.change_yaml(self._list, edit)
+        self.files.change_yaml(self.list_file, edit)
 
     def delete_if_unused(self, file: Path) -> None:
-        stored = self.files.shown(file)
-        is_inside = stored.resolve().is_relative_to(self.files.directory.resolve())
-        if is_inside and stored not in self._needed_files():
+        if self.files.owns(file) and self.files.shown(file) not in self._needed_files():
             for path in (file, *companions(file)):
                 self.files.delete(path)
 
     def _beside(self, name: str) -> Path:
-        return self._list.parent / (f".{name}" if self.is_directory else name)  # any other file there is a user
+        return self.list_file.parent / (f".{name}" if self.is_directory else name)  # any other file there is a user
 
     def _file_of(self, part: Entry) -> Path | None:
-        return self._list.parent / part["password_file"] if part.get("password_file") else None
+        return self.list_file.parent / part["password_file"] if part.get("password_file") else None
 
     def _needed_files(self) -> set[Path]:
         """Return the files that the configuration or a user names, as `ClusterFiles.shown` has them."""

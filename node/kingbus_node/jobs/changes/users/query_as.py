@@ -14,7 +14,7 @@ from kingbus_node.jobs.changes.prepare.accounts import account_hosts, generate_p
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, Entry, same_tables
 from kingbus_node.jobs.changes.users.source_account import SourceAccount
-from kingbus_node.jobs.cluster_files.files import NodeAccount, write_private
+from kingbus_node.jobs.cluster_files.files import NodeAccount
 from kingbus_node.util.addresses import Address
 
 
@@ -73,7 +73,7 @@ class QueryAs:
         at_source = self._at_source(password)
         if self._exists and not at_source.is_ours():
             raise self._refusal(
-                f"on {self._source.address} does not accept the password in {self._users.files.shown(self._file)}",
+                f"on {self._source.address} does not accept the password in {self._users.files.describe(self._file)}",
                 "Put its password there, or choose another name",
             )
         self._gaps = at_source.plan(tables)
@@ -91,9 +91,8 @@ class QueryAs:
         if self._planned is None:
             return
         at_source, password = self._planned
-        file = self._users.files.shown(self._file)
         if password != self._recorded:  # the record comes first, or a kill would leave an account that is not ours
-            self._session.perform(lambda: write_private(file, password), preview=lambda: None)
+            self._session.perform(lambda: self._users.files.write_now(self._file, password), preview=lambda: None)
         try:
             at_source.create()
         except (QueryError, Refused):  # such as a password that the server's policy refuses
@@ -110,7 +109,7 @@ class QueryAs:
         if self._recorded is None:
             if at_source.is_ours():
                 at_source.drop()
-            self._users.files.shown(self._file).unlink()
+            self._users.files.write_now(self._file, None)
 
     def drop(self) -> None:
         """Drop the account that ``users add`` has made, unless another one has taken its place."""

@@ -1,0 +1,184 @@
+"""A BinlogCluster and its Secrets in the shape of a cluster's files, which are in memory."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.cluster_files import kubernetes
+from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, Document, Place, write_private
+from kingbus_node.jobs.cluster_files.kubernetes import TOKEN, USERS_DIRECTORY
+from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets, revision_of
+from kingbus_node.jobs.cluster_files.spec_users import password_key, user_of
+from kingbus_node.util.rotating import is_companion
+from kingbus_node.util.text_files import decode_text
+from kingbus_node.util.yaml_text import parse_yaml
+
+
+class SpecFiles(ClusterFiles):
+    """`write` also stores the passwords in the Secrets. The spec waits for `SpecRollout.apply`. Call `close` once.
+
+    `directory` is empty, and gets only links to this process's memory: the nodes' code reads files by name, and a kill
+    must leave no password behind. `before_change` is called before anything is stored. Methods also raise
+    OperationError.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        cluster: Document,
+        secrets: Secrets,
+        server_ids: tuple[object, object],
+        before_change: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.cluster, self._secrets, self._before_change = cluster, secrets, before_change
+        self._name: Final[str] = cluster["metadata"]["name"]
+        self._first, self._keys = kubernetes.files_of(cluster, secrets.values, server_ids)
+        self._users: Final = kubernetes.users_secret(cluster)
+        self._has_own_list: Final = USERS in secrets.values(self._users)  # it overrides the spec's users
+        self._descriptors: list[int] = []
+        self.is_tracked = False
+        """Whether the job keeps track of a change of users or passwords, which an earlier run may have stored."""
+        (directory / USERS_DIRECTORY).mkdir()
+        for name, content in self._first.items():
+            self._put(directory / name, content)
+        super().__init__(directory)
+
+    def close(self) -> None:
+        for descriptor in self._descriptors:
+            os.close(descriptor)
+
+    def _put(self, path: Path, content: bytes) -> None:
+        if not hasattr(os, "memfd_create"):  # only Linux has it
+            write_private(path, content)
+            return
+        self._descriptors.append(descriptor := os.memfd_create(f"kingbus-{len(self._descriptors)}"))
+        path.unlink(missing_ok=True)
+        path.symlink_to(Path("/proc/self/fd").resolve() / str(descriptor))
+        path.write_bytes(content)
+
+    def _write(self, changes: Mapping[Path, bytes], deleted: Collection[Path] = ()) -> None:
+        self._before_change()
+        for path, content in changes.items():
+            self._put(path, content)
+        for path in deleted:
+            path.unlink(missing_ok=True)
+        self.store_secrets()
+
+    def write_now(self, path: Path, content: bytes | None) -> None:
+        file = self.shown(path)
+        self._write({} if content is None else {file: content}, [file] if content is None else ())
+
+    # A job's progress
+
+    def recall(self, name: str) -> bytes | None:
+        self.is_tracked = True
+        return self._progress().get(name)
+
+    def remember(self, name: str, content: bytes | None) -> None:
+        self._before_change()
+        values = {key: value for key, value in (self._progress() | {name: content}).items() if value is not None}
+        if values != self._progress():
+            self._secrets.store_owned(f"{self._name}-progress", values, self.cluster)
+
+    def _progress(self) -> dict[str, bytes]:
+        name = f"{self._name}-progress"
+        owners = self._secrets.get(name).get("metadata", {}).get("ownerReferences", ())
+        if self._secrets.get(name) and self.cluster["metadata"]["uid"] not in [owner["uid"] for owner in owners]:
+            raise OperationError(f"Secret {name} is not this cluster's, but this command needs its name. Rename it")
+        return self._secrets.values(name)
+
+    # The places of files
+
+    def _name_of(self, path: Path) -> str:
+        return os.path.normpath(self._relative(path))
+
+    def key_of(self, path: Path) -> SecretKey | None:
+        """Return where a file is kept once the spec has the changes, if that is in a Secret."""
+        directory, name = os.path.split(whole := self._name_of(path))
+        if directory != USERS_DIRECTORY or (name == USERS and not self._has_own_list):
+            return self._keys.get(whole)
+        return SecretKey(self._users, self._renames().get(name, name))
+
+    def describe(self, path: Path) -> str:
+        return str(self.key_of(path) or f"the BinlogCluster {self._name}")
+
+    def place(self, path: Path) -> Place:
+        key = self.key_of(path)
+        return Place(self.describe(path), key.command(self.cluster["metadata"]["namespace"]) if key else "")
+
+    def owns(self, path: Path) -> bool:
+        return Path(self._name_of(path)).parent == Path(USERS_DIRECTORY)
+
+    def obstacle(self, path: Path) -> str:
+        name = self._name_of(path)
+        if name == TOKEN:
+            return (
+                f"the operator keeps it in Secret {self._name}-admin, which other pods may mount, and this command "
+                "cannot tell when those have a new one. See docs/reference/kubernetes.md#passwords"
+            )
+        if name in self._keys:
+            return self._secrets.obstacle(self._keys[name].secret)
+        is_named = "usersSecretRef" in self.cluster["spec"].get("access", {})
+        if not is_named and (found := self._secrets.get(self._users)) and not revision_of(found):
+            return f"Secret {self._users} exists, but is not spec.access.usersSecretRef. Name it there, or another one"
+        return self._secrets.obstacle(self._users)
+
+    # The changes
+
+    def _entries(self, *, first: bool = False) -> dict[str, Document]:
+        """Return the items that stand for the spec's users, by name."""
+        name = f"{USERS_DIRECTORY}/{USERS}"
+        content = None if self._has_own_list else self._first.get(name) if first else self.read(Path(name))
+        listed = parse_yaml(decode_text(content or b"")).value
+        return {entry["user"]: entry for entry in listed} if isinstance(listed, list) else {}
+
+    def _renames(self) -> dict[str, str]:
+        before = self._entries(first=True)
+        entries = self._entries().items()
+        return {entry["password_file"]: password_key(entry, before.get(name)) for name, entry in entries}
+
+    def password_keys(self) -> dict[str, str]:
+        """Return the key with the password of each of the spec's users that has one."""
+        renames, values = self._renames(), self._secrets.values(self._users)
+        keys = {name: renames[entry["password_file"]] for name, entry in self._entries().items()}
+        return {name: key for name, key in keys.items() if key in values}
+
+    def changed_access(self) -> Document:
+        """Return ``spec.access`` with the users of the files. Unchanged ones stay as they are written."""
+        access, before, after = self.cluster["spec"].get("access", {}), self._entries(first=True), self._entries()
+        if before == after:
+            return dict(access)
+
+        def key_of(file: str) -> SecretKey:
+            return self._keys.get(self._name_of(Path(USERS_DIRECTORY, file))) or SecretKey(self._users, file)
+
+        old = {user["name"]: user for user in access.get("users", ())}
+        users = [old[name] if before.get(name) == one else user_of(one, key_of) for name, one in after.items()]
+        changes = {"usersSecretRef": {"name": self._users}, "users": users, "revision": access.get("revision", 0) + 1}
+        return dict(access) | ({} if users == [*old.values()] else changes)
+
+    def store_secrets(self) -> None:
+        """Give the Secrets what has been written.
+
+        Until the spec has a new user, its key must have a dot: any other is a user with all tables and privileges.
+        """
+        has_spec = self.changed_access() == self.cluster["spec"].get("access", {})
+        keys = {path.name: path.read_bytes() for path in (self.directory / USERS_DIRECTORY).iterdir()}
+        if not self._has_own_list:
+            keys.pop(USERS, None)
+        for file, key in self._renames().items():
+            if file in keys and (has_spec or file[0] == key[0] == "."):
+                keys[key] = keys.pop(file)
+        wanted = {self._users: keys}
+        for name, (secret, key) in self._keys.items():
+            values = wanted.setdefault(secret, self._secrets.values(secret))
+            if (path := self.directory / name).exists():
+                values[key] = path.read_bytes()
+            elif is_companion(name):
+                values.pop(key, None)
+        for secret, values in wanted.items():
+            self._secrets.store(secret, values)

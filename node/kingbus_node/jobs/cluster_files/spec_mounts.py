@@ -1,0 +1,81 @@
+"""Tells whether the pods' files have what the Secrets have, which a kubelet brings about up to a minute later."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import time
+from collections.abc import Mapping
+from typing import Final
+
+import yaml
+
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.jobs.cluster_files.files import USERS
+from kingbus_node.jobs.cluster_files.kubernetes import USERS_DIRECTORY, users_secret
+from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
+from kingbus_node.jobs.cluster_files.spec_secrets import Kubectl, Secrets
+
+_LIST: Final = f"{USERS_DIRECTORY}/{USERS}"
+_REPORT: Final = f"""
+import hashlib, json, os, pathlib
+os.chdir("/etc/kingbus")
+paths = [path for one in ("source*/password", "users/*", "users/.query-as/*") for path in pathlib.Path().glob(one)]
+files = {{str(path): path.read_bytes() for path in paths if path.is_file()}}
+digests = {{name: hashlib.sha256(content).hexdigest() for name, content in files.items()}}
+print(json.dumps([digests, files.get("{_LIST}", b"").decode(errors="replace")]))
+"""
+"""Prints the digests of a pod's password files, and its list of users."""
+
+
+class MountedFiles:
+    """The files that the operator mounts for `files`, once those are stored. Methods raise OperationError."""
+
+    def __init__(self, kubectl: Kubectl, secrets: Secrets, files: SpecFiles, observer: Observer) -> None:
+        self._kubectl, self._observer, self._cluster = kubectl, observer, files.cluster
+        source, access = files.config.source, files.cluster["spec"].get("access", {})
+        named = {"source/password": source.password_file, "source-admin/password": source.failover.admin_password_file}
+        passwords = secrets.values(users_secret(files.cluster)) if "usersSecretRef" in access else {}
+        contents: dict[str, bytes | None] = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}
+        if source.failover.mode == "off":
+            del named["source-admin/password"]
+        contents |= {name: files.read(file) for name, file in named.items() if file}
+        for user in (one for one in access.get("users", ()) if "queryAs" in one):
+            reference = user["queryAs"]["passwordSecretRef"]
+            if reference["name"] != access["usersSecretRef"]["name"]:
+                value = secrets.values(reference["name"]).get(reference.get("key", "password"))
+                contents[f"{USERS_DIRECTORY}/.query-as/{user['name']}"] = value
+        self._digests = {name: _digest(content) for name, content in contents.items() if content is not None}
+        self._has_list = bool(access.get("users")) and USERS not in passwords
+        self._keys = files.password_keys()
+
+    def are_current(self, pods: Mapping[str, bool]) -> bool:
+        """Return whether the running pods have the files, and hurry the others. `pods`: whether each is ready."""
+        wanted = dict(self._digests)
+        if self._has_list:  # the operator writes it
+            listed = Secrets(self._kubectl).values(f"{self._cluster['metadata']['name']}-admin").get(USERS, b"")
+            wanted[_LIST] = _digest(listed)
+        late = [pod for pod, is_ready in pods.items() if not self._has(pod, wanted, is_ready=is_ready)]
+        try:  # a kubelet refreshes a pod's files at once when the pod changes
+            if late:
+                self._kubectl.run("annotate", "pods", *late, "--overwrite", f"kingbus.io/refreshed={time.time():.3f}")
+        except OperationError:
+            self._observer.note_once("This can take a minute. With permission to patch pods, it takes seconds.")
+        return not late
+
+    def _has(self, pod: str, wanted: Mapping[str, str], *, is_ready: bool) -> bool:
+        try:
+            output = self._kubectl.run("exec", pod, "--container=kingbus", "--", "python", "-ISc", _REPORT)
+        except OperationError:
+            return not is_ready  # its node is not running, and will read new files
+        digests, listed = json.loads(output)
+        if digests != wanted:
+            return False
+        # The operator may not have seen a new key yet.
+        named = {entry["user"]: entry["password_file"] for entry in yaml.safe_load(listed)} if self._has_list else {}
+        return self._keys.items() <= named.items()
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()

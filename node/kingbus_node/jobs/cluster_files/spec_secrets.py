@@ -1,0 +1,116 @@
+"""The Secrets of a BinlogCluster, read and changed with the user's kubectl."""
+
+from __future__ import annotations
+
+import base64
+import json
+import shlex
+import subprocess
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.jobs.cluster_files.files import Document
+
+REVISION: Final = "kingbus.io/revision"
+"""The label that counts a Secret's changes. The chart's admission policy refuses other values without a higher one."""
+
+
+class SecretKey(NamedTuple):
+    secret: str
+    key: str
+
+    def __str__(self) -> str:
+        return f"the key {self.key} of Secret {self.secret}"
+
+    def command(self, namespace: str) -> str:
+        """Return a shell command that prints the value."""
+        template = shlex.quote(f"{{{{index .data {json.dumps(self.key)} | base64decode}}}}")
+        return f"kubectl get secret {self.secret} -n {namespace} -o go-template={template}"
+
+
+@dataclass(frozen=True, slots=True)
+class Kubectl:
+    """The user's kubectl. Methods raise OperationError."""
+
+    command: Sequence[str]
+
+    def run(self, *arguments: str, body: object = None) -> str:
+        """Return the output. `body` goes to the standard input as JSON, so that no process list shows it."""
+        text = "" if body is None else json.dumps(body)
+        done = subprocess.run([*self.command, *arguments], input=text, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise OperationError(f"kubectl {' '.join(arguments[:3])}: {done.stderr.strip()}")
+        return done.stdout
+
+    def document(self, *arguments: str, body: object = None) -> Document:
+        return dict(json.loads(self.run(*arguments, "-o", "json", body=body) or "{}"))
+
+    def get(self, *arguments: str) -> Document:
+        return self.document("get", *arguments)
+
+
+class Secrets:
+    """The Secrets as they were first read, with this command's changes. Methods raise OperationError."""
+
+    def __init__(self, kubectl: Kubectl) -> None:
+        self._kubectl = kubectl
+        self.known: dict[str, Document] = {}
+        """By name. One that does not exist is empty."""
+        self.changed: set[str] = set()
+        """The names of those that existed, and that `store` has changed."""
+
+    def get(self, name: str) -> Document:
+        if name not in self.known:
+            self.known[name] = self._kubectl.get("secret", name, "--ignore-not-found")
+        return self.known[name]
+
+    def values(self, name: str) -> dict[str, bytes]:
+        return {key: base64.b64decode(value) for key, value in self.get(name).get("data", {}).items()}
+
+    def obstacle(self, name: str) -> str:
+        """Return why a command must not change a Secret; '' if it may."""
+        secret = self.get(name)
+        if owners := secret.get("metadata", {}).get("ownerReferences"):
+            owner = f"{owners[0]['kind']} {owners[0]['name']}"
+            return f"Secret {name} belongs to {owner}, which would undo the change. Change it there"
+        return f"Secret {name} is immutable" if secret.get("immutable") else ""
+
+    def store(self, name: str, values: Mapping[str, bytes]) -> None:
+        """Give a Secret exactly these values, and raise its `REVISION`."""
+        if values != self.values(name):
+            if obstacle := self.obstacle(name):
+                raise OperationError(obstacle)
+            self.changed.update([name] if self.get(name) else ())
+            self._put(name, values, {"labels": {REVISION: str(revision_of(self.get(name)) + 1)}})
+
+    def store_owned(self, name: str, values: Mapping[str, bytes], owner: Document) -> None:
+        """Keep values in a Secret that exists only while it has any, and no longer than its `owner`."""
+        if values:
+            reference = {key: owner[key] for key in ("apiVersion", "kind")}
+            reference |= {key: owner["metadata"][key] for key in ("name", "uid")}
+            self._put(name, values, {"ownerReferences": [reference]})
+        elif self.get(name):
+            self._kubectl.run("delete", "secret", name, "--ignore-not-found", "--wait=false")
+            self.known[name] = {}
+
+    def _put(self, name: str, values: Mapping[str, bytes], metadata: Document) -> None:
+        old = self.get(name)
+        data = dict.fromkeys(old.get("data", ())) | {key: base64.b64encode(one).decode() for key, one in values.items()}
+        if old:
+            metadata = metadata | {"resourceVersion": old["metadata"]["resourceVersion"]}
+        body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata | {"name": name}, "data": data}
+        arguments = ("patch", "secret", name, "--type=merge", "--patch-file=/dev/stdin") if old else ("create", "-f-")
+        try:
+            self.known[name] = self._kubectl.document(*arguments, body=body)
+        except OperationError as error:
+            if self._kubectl.get("secret", name, "--ignore-not-found") == old:
+                raise
+            raise OperationError(f"Secret {name} was changed meanwhile. Run this command again", Reason.BUSY) from error
+
+
+def revision_of(secret: Document) -> int:
+    """Return a Secret's `REVISION`, or 0 if no command has changed it."""
+    label = str(secret.get("metadata", {}).get("labels", {}).get(REVISION, ""))
+    return int(label) if label.isdecimal() else 0
