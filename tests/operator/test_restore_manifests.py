@@ -12,17 +12,10 @@ from support.paths import ROOT
 from support.servers.documents import blocks
 
 from kingbus_node.config.loader import load_archive_config
+from kingbus_node.util.client_programs import COPY_CLIENT
 from kingbus_operator.api.types import Cluster
-from kingbus_operator.build.backups import COPY_TOOLS
 from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import FILE, node_config
-
-COPY_CLIENT = (
-    COPY_TOOLS.replace("mysql mysqldump mariadb mariadb-dump", "mysql mariadb")
-    .replace("grep dump", "grep .")
-    .replace("mysqldump or mariadb-dump", "mysql or mariadb client")
-)
-"""The operator's script without the dump tools, which a restore does not run."""
 
 
 @pytest.mark.parametrize("name", ["pod", "drill"])

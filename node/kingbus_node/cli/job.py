@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 LOCATION: Final[ContextVar[Callable[[Path, Path | None], ClusterDirectory]]] = ContextVar("location")
 """Returns the cluster that --to and --config name, if that is no directory. ``kubectl kingbus`` sets it."""
+ADAPT: Final[ContextVar[Callable[[JobContext], JobContext]]] = ContextVar("adapt", default=lambda context: context)
+"""Changes a job's context. ``kubectl kingbus`` sets it where a Kubernetes Job does the work, or a part of it."""
 
 
 @dataclass(frozen=True)
@@ -64,14 +66,15 @@ class JobOptions:
             with catch_shutdown_signals() as stop_signal:
                 observer = Progress(stop_signal, dry_run=self.dry_run, again=again, script=script)
                 try:
-                    yield JobContext(
+                    context = JobContext(
                         cluster=LOCATION.get(ClusterDirectory)(self.directory, self.config),
                         client=self.client,
                         observer=observer,
                         archive_name=self.archive,
                         defaults_file=self.defaults_file,
-                        confirm=(lambda _: True) if self.yes or self.dry_run else _ask,
+                        confirm=(lambda _: True) if self.yes or self.dry_run else ask,
                     )
+                    yield ADAPT.get()(context)
                 except OperationError as error:
                     if error.reason is not Reason.INTERRUPTED:
                         observer.check_interrupt()  # Ctrl-C also ends child processes, which then seem to have failed
@@ -99,7 +102,8 @@ def with_job(command: Callable[..., None]) -> Callable[..., None]:
     return wrapped
 
 
-def _ask(question: str) -> bool:
+def ask(question: str) -> bool:
+    """Ask the user, and return whether the answer is yes."""
     try:
         with interruptible():
             return click.confirm(question, err=True)

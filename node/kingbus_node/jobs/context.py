@@ -27,6 +27,7 @@ class JobContext:
     archive_name: str | None = None  # if ``archive.url`` holds several
     defaults_file: Path | None = None
     confirm: Callable[[str], bool] = lambda _question: False
+    keep_file: Callable[[Path], str] = str  # makes a saved file outlive the job, and returns where the user finds it
 
     @property
     def dry_run(self) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kingbus_node.util.client_programs import COPY_TOOLS
 from kingbus_operator.api.types import Backups, Json
 from kingbus_operator.build.accounts import (
     account_volume,
@@ -28,22 +29,6 @@ from kingbus_operator.build.statefulset import (
 )
 
 OPTION_FILE: Final = "my.cnf"
-
-COPY_TOOLS: Final = r"""mkdir -p /tools/bin /tools/lib
-for name in mysql mysqldump mariadb mariadb-dump; do
-  program=$(command -v $name) || continue
-  libraries=$(ldd "$program" | grep -o '/[^ ]*')
-  # Before version 2.34, glibc loads these to resolve host names.
-  resolvers=$(ls $(dirname $(echo "$libraries" | grep /libc.so))/lib*.so.2 | grep -E 'nss_(dns|files)|resolv' || :)
-  for file in "$program" $libraries $resolvers; do cp -Lf "$file" /tools/lib; done
-  loader=$(basename $(echo "$libraries" | grep /ld-))
-  printf '#!/bin/sh\nexec /tools/lib/%s --library-path /tools/lib /tools/lib/%s "$@"\n' $loader $name > /tools/bin/$name
-  chmod +x /tools/bin/$name
-done
-ls /tools/bin | grep dump || { echo 'this image has no mysqldump or mariadb-dump: use that of your server'; exit 1; }
-"""
-"""The script of the init container. The manifests in deploy/restore copy only the client, in the same way."""
-
 PRUNE_FAILED: Final = 90
 """The exit code after a stored backup and a failed prune. It fails the job at once: a retry would dump again."""
 _PRINT_LOGIN: Final = rf"""option() {{

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kingbus_node.demo.servers import releases
-from kingbus_operator.build.backups import COPY_TOOLS
+from kingbus_node.util.client_programs import COPY_TOOLS
 
 
 def copy_tools(directory, programs, libraries=""):

@@ -16,7 +16,8 @@ from unit.admin.fakes import FakeCommands, FakeNode
 from unit.admin.servers import serving
 
 from kingbus_node.cli import main
-from kingbus_node.cli.kubectl import UNSUPPORTED, parser
+from kingbus_node.cli.kubectl.commands import UNSUPPORTED
+from kingbus_node.cli.kubectl.dispatch import parser
 from kingbus_node.config.schema import AdminTls
 from kingbus_node.util.errors import CommandRejected
 

@@ -81,7 +81,7 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
     with closing(log_in(logins, address, context.observer, "--source-defaults-file", job)) as session:
         cluster = read_cluster(context.client, fill.nodes)
         server = ReturningServer(session, _LeaderClient(context.client, address), cluster)
-        rejoin = RejoinRun(server, request.account, request.save_dir)
+        rejoin = RejoinRun(server, request.account, request.save_dir, lambda path, _: context.keep_file(path))
         if request.rebuild:
             copy = NewCopy(context, server, fill)
             rejoin.rebuild(copy)

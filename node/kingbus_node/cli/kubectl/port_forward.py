@@ -62,7 +62,7 @@ class ServerRoutes:
 
     def __init__(self, kubectl: Sequence[str]) -> None:
         self._kubectl = kubectl
-        self._target = functools.cache(self._find)
+        self._target = functools.cache(functools.partial(find_target, kubectl))
         self._forwards: list[subprocess.Popen[str]] = []
 
     def open(self, server: Address) -> Address:
@@ -88,20 +88,22 @@ class ServerRoutes:
             process.terminate()
             process.wait()
 
-    def _find(self, host: str) -> list[str]:
-        """Return kubectl's arguments for the pod or the Service of this name, or []."""
-        labels = re.sub(r"\.svc(\..*)?$", "", host.lower()).split(".")
-        if is_ip_address(host) or not all(re.fullmatch(r"[a-z0-9][-a-z0-9]*", label) for label in labels):
-            return []
-        name, *rest = labels
-        if len(rest) in (1, 2):
-            pod = [*(f"--namespace={namespace}" for namespace in rest[1:]), f"pod/{name}"]
-            if self._field(pod, "subdomain") == rest[0]:
-                return pod
-        service = [*(f"--namespace={namespace}" for namespace in rest), f"service/{name}"]
-        # One without a selector has no pod to forward to.
-        return service if len(rest) < 2 and self._field(service, "selector") else []
 
-    def _field(self, target: Sequence[str], name: str) -> str:
-        command = [*self._kubectl, "get", *target, f"--output=jsonpath={{.spec.{name}}}"]
-        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+def find_target(kubectl: Sequence[str], host: str) -> list[str]:
+    """Return kubectl's arguments for the pod or the Service of this name, or []."""
+    labels = re.sub(r"\.svc(\..*)?$", "", host.lower()).split(".")
+    if is_ip_address(host) or not all(re.fullmatch(r"[a-z0-9][-a-z0-9]*", label) for label in labels):
+        return []
+    name, *rest = labels
+    if len(rest) in (1, 2):
+        pod = [*(f"--namespace={namespace}" for namespace in rest[1:]), f"pod/{name}"]
+        if _field(kubectl, pod, "subdomain") == rest[0]:
+            return pod
+    service = [*(f"--namespace={namespace}" for namespace in rest), f"service/{name}"]
+    # One without a selector has no pod to forward to.
+    return service if len(rest) < 2 and _field(kubectl, service, "selector") else []
+
+
+def _field(kubectl: Sequence[str], target: Sequence[str], name: str) -> str:
+    command = [*kubectl, "get", *target, f"--output=jsonpath={{.spec.{name}}}"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()

@@ -1,0 +1,68 @@
+"""Finds the BinlogCluster that a command of the plugin is for."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Sequence
+from typing import Any, NamedTuple, NoReturn
+
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+
+
+class Cluster(NamedTuple):
+    name: str
+    any_pod: str  # a target for which kubectl picks a pod, preferring a ready one
+    paused: bool | None
+    endpoints: object
+    revision: int | None
+    selector: str
+    pods: Sequence[str]
+    leader: str | None
+    health: str
+    service: Address  # where replicas reach it
+    resource: dict[str, Any]
+
+
+def find_cluster(kubectl: Sequence[str], name: str | None) -> Cluster:
+    result = subprocess.run([*kubectl, "get", "binlogclusters", "-o", "json"], stdout=subprocess.PIPE, check=False)
+    if result.returncode:
+        sys.exit(result.returncode)  # kubectl has printed the error
+    clusters = {item["metadata"]["name"]: item for item in json.loads(result.stdout)["items"]}
+    if not clusters:
+        fail("there is no BinlogCluster in this namespace. `kubectl get blc -A` lists those in all namespaces")
+    if name is None and len(clusters) > 1:
+        fail(f"there are several BinlogClusters. Choose with -c and one of: {', '.join(clusters)}")
+    if name is not None and name not in clusters:
+        fail(f"there is no BinlogCluster {name} here. Expected one of: {', '.join(clusters)}")
+    name = name or next(iter(clusters))
+    spec, status = clusters[name]["spec"], clusters[name].get("status", {})
+    summary = status.get("verdict", "It has no status yet: check that the operator is running.")
+    health = "".join(char if char.isprintable() else " " for char in summary)  # it may quote a server
+    if not status.get("members"):
+        fail(f"{name} has no pods. {health}")
+    return Cluster(
+        name=name,
+        any_pod=f"statefulset/{name}",
+        paused=spec.get("paused"),
+        endpoints=spec["source"]["endpoints"],
+        revision=spec["source"].get("failover", {}).get("revision"),
+        selector=status["selector"],
+        pods=[member["pod"] for member in status["members"]],
+        leader=status.get("leader"),
+        health=health,
+        service=Address(
+            f"{name}-replicas.{clusters[name]['metadata']['namespace']}.svc",
+            spec.get("services", {}).get("replicas", {}).get("port", MYSQL_PORT),
+        ),
+        resource=clusters[name],
+    )
+
+
+def print_error(text: str) -> None:
+    sys.stderr.write(f"{text}\n")
+
+
+def fail(text: str) -> NoReturn:
+    sys.exit(f"Error: {text}")

@@ -1,0 +1,86 @@
+"""The table of the commands that the plugin treats specially."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+HELP: Final = """\
+commands:
+  status                    show the cluster's health, members, source and replicas
+  replicas list             list the replicas; also: kill, forget
+  replicas add HOST:PORT  * fill an empty server, and point it at the cluster's Service
+  replicas verify HOST    * compare a replica's data with the source's
+  backup list               list the backups, and the times that they restore
+  backup create           * back up a server into the archive; also: verify, prune, and `archive verify`
+  restore --into HOST     * restore a server, or with --table some tables
+  candidates add HOST:PORT  make a server a failover candidate, and update the BinlogCluster; also: retire
+  failover off              turn automatic failover off, and update the BinlogCluster
+  users add NAME            add a user, and update the BinlogCluster and its Secret; see `users --help`
+  passwords rotate --all    change the passwords on the servers and in the Secrets
+  binlogs undo GTID         take a transaction back on the source; `binlogs search` finds it
+  leader show               show the leader; also: transfer [POD]
+  source show               show the source; also: stop, start
+  source prepare HOST:PORT  prepare the servers, and write the Secrets and the BinlogCluster that -c names
+  source drain HOST:PORT    switch over and fence a server before it stops; --print kubernetes gives a preStop hook
+  source rejoin HOST:PORT   make a former source a replica; * with --rewind or --rebuild
+  source switch HOST:PORT   replicate from another server, and update the BinlogCluster
+  verify                    check the log of every pod, or of --pod, for corruption
+  logs                      print the pods' logs; takes the options of `kubectl logs`: -f, --since=1h, --previous
+  binlogs, gtid, members    these and other node commands work as in `kingbus`; see COMMAND --help
+
+* runs as a Job, as does the fill of `candidates add`. It goes on without you; run the command again to follow it.
+"""
+
+_RUN_LOCALLY: Final = "this command does not apply to a BinlogCluster; run `kingbus {}` locally"
+_EDIT_SPEC: Final = "the operator would revert this change. Change the BinlogCluster instead: `kubectl edit blc`"
+UNSUPPORTED: Final[Mapping[str, str]] = {
+    **{command: _RUN_LOCALLY.format(command) for command in ("certs", "completion", "demo", "node", "setup")},
+    "init": "the operator bootstraps clusters. If it needs help, `kubectl get blc` shows the command to run",
+    "config apply": "the operator writes the nodes' files. Change the BinlogCluster instead: `kubectl edit blc`",
+    "members add": _EDIT_SPEC,
+    "members remove": _EDIT_SPEC,
+    "source set": _EDIT_SPEC,
+}
+"""Commands that do not apply to a BinlogCluster, each with its alternative."""
+
+
+class Needs(NamedTuple):
+    """What a command needs besides the admin API. On this machine, it also gets routes to the servers."""
+
+    spec: bool = False  # it changes the BinlogCluster in the place of a cluster's directory
+    node: bool = False  # it points a server at the cluster, so --node defaults to the replicas' Service
+    archive: bool = False  # it cannot do without the pods' archive settings. Unless it is a Job, it runs in a pod
+    job: bool = False  # it runs as a Job
+    fills: bool = False  # only its fill does
+    client: bool = False  # its Job needs the server's client program
+
+
+_COMMANDS: Final[Mapping[str, Needs]] = {
+    "archive verify": Needs(archive=True, job=True),
+    "backup create": Needs(archive=True, job=True),
+    "backup fetch": Needs(archive=True),
+    "backup list": Needs(archive=True),
+    "backup prune": Needs(archive=True, job=True),
+    "backup verify": Needs(archive=True, job=True, client=True),
+    "binlogs undo": Needs(),  # no Job: it asks about what it has found, and saves the conflicts in a file
+    "candidates add": Needs(spec=True, node=True, fills=True),
+    "candidates retire": Needs(spec=True),
+    "failover": Needs(spec=True),
+    "passwords": Needs(spec=True),
+    "replicas add": Needs(node=True, job=True, client=True),
+    "replicas verify": Needs(job=True),
+    "restore --into": Needs(archive=True, job=True, client=True),
+    "source drain": Needs(),
+    "source rejoin --rebuild": Needs(node=True, job=True, client=True),
+    "source rejoin --rewind": Needs(node=True, job=True),
+    "users": Needs(spec=True),
+}
+"""A row is for a group, a command, or a command with one of its flags."""
+
+
+def find_row(words: Sequence[str]) -> Needs | None:
+    """Return what a command line needs, or None if the admin API is enough."""
+    names = " ".join(words[:2]), words[0]
+    rows = (*(f"{name} {word.partition('=')[0]}" for name in names for word in words if word.startswith("--")), *names)
+    return next((_COMMANDS[row] for row in rows if row in _COMMANDS), None)

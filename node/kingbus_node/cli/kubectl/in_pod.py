@@ -1,0 +1,118 @@
+"""The program of a Job that the plugin follows: runs a ``kingbus`` command, and marks its lines in the pod's log.
+
+A log has only one stream. So the standard output is marked, as are messages to the plugin. Both marks are control
+characters, which commands escape in a server's text. Plugins of other releases rely on the marks and the arguments.
+"""
+
+from __future__ import annotations
+
+import argparse
+import io
+import json
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from kingbus_node.cli import main as kingbus
+from kingbus_node.cli.job import ADAPT
+from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, OUTPUT, REPORT, parse
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.signals import interruptible
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+_POLL_INTERVAL: Final = 0.2
+
+
+class _MarkedOutput(io.RawIOBase):
+    """Writes whole lines to the standard error, which keeps the order of the two streams."""
+
+    _rest = b""
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: ReadableBuffer) -> int:
+        *lines, self._rest = (self._rest + bytes(data)).split(b"\n")
+        sys.stderr.buffer.writelines(OUTPUT + line + b"\n" for line in lines)
+        sys.stderr.buffer.flush()
+        return len(bytes(data))
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the command after ``--``, and return its exit code."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--check", action="store_true", help="only check that this release has the command's options")
+    parser.add_argument("--reach", action="append", default=[], help="do nothing unless this server accepts a login")
+    split = arguments.index("--")
+    options, words = parser.parse_args(arguments[:split]), arguments[split + 1 :]
+    if options.check:
+        parse(words)
+        return 0
+    if problem := next(filter(None, map(_find_login_problem, options.reach)), None):
+        _report(unreachable=problem)
+        return 1
+    sys.stdout = io.TextIOWrapper(io.BufferedWriter(_MarkedOutput()), "utf-8", "backslashreplace", line_buffering=True)
+    ADAPT.set(lambda context: replace(context, keep_file=_hand_over))
+    try:
+        return int(kingbus(words, prog_name="kubectl kingbus", standalone_mode=False) or 0)
+    except click.Abort:
+        _report(error="interrupted", reason="interrupted")
+        return 1
+    except click.UsageError as error:
+        error.show()
+        return error.exit_code
+    except click.ClickException as error:
+        _report(error=error.message, reason=_find_reason(error))
+        return error.exit_code
+
+
+def _find_login_problem(server: str) -> str | None:
+    from kingbus_node.dbserver.dba.login import Login
+    from kingbus_node.dbserver.errors import ServerError
+
+    problem = None
+    for file in Path(LOGIN_DIR).glob("*.cnf"):
+        try:
+            Login.read(file).connect(Address.parse(server)).close()
+        except ServerError as error:
+            problem = f"{server}: {str(error).split('; the login is')[0]}"
+        else:
+            return None
+    return problem
+
+
+def _find_reason(error: BaseException) -> str:
+    from kingbus_node.dbserver.dba.errors import OperationError, Reason
+    from kingbus_node.store.errors import StoreError
+
+    while isinstance(error, click.ClickException) and error.__cause__ is not None:
+        error = error.__cause__
+    if isinstance(error, OperationError):
+        return error.reason
+    return Reason.BACKUP if isinstance(error, StoreError | OSError) else Reason.OTHER
+
+
+def _hand_over(path: Path) -> str:
+    """Wait until the plugin has copied a file, which would end with the pod, and return the name of the copy."""
+    click.echo("Waiting until `kubectl kingbus` has copied them from this pod.", err=True)
+    _report(file=str(path))
+    receipt = Path(f"{path}.kept")
+    with interruptible():
+        while not receipt.exists():
+            time.sleep(_POLL_INTERVAL)
+    return receipt.read_text()
+
+
+def _report(**fields: str) -> None:
+    click.echo(REPORT + json.dumps(fields).encode(), err=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

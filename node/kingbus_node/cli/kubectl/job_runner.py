@@ -1,0 +1,257 @@
+"""Starts a Job with the user's kubectl, follows its log, and deletes it once the user has seen its end."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import shlex
+import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import click
+
+from kingbus_node.cli.kubectl.arguments import OUTPUT, REPORT
+from kingbus_node.cli.kubectl.cluster import print_error
+from kingbus_node.cli.kubectl.manifest import CONTAINER, Json
+from kingbus_node.cli.output import printable
+from kingbus_node.util.files import whole_file
+
+_KEPT_SECONDS: Final = 3600  # for which a Job that ended unseen keeps its result, and its login
+_DEADLINE: Final = 7 * 86400  # ends a Job that can never finish, and with it the login
+_START_TIMEOUT: Final = 300.0  # an autoscaler may have to add a host
+_POLL_INTERVAL: Final = 0.5
+_HOPELESS: Final = (
+    "ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "CreateContainerConfigError",
+    "CreateContainerError",
+)  # fmt: skip
+_PERMISSIONS: Final = (
+    "create jobs",
+    "get jobs",
+    "patch jobs",
+    "delete jobs",
+    "list pods",
+    "get pods --subresource=log",
+)
+
+
+class CannotStartError(Exception):
+    """The command cannot run as a Job, and has done nothing. The message is a clause that can follow "because"."""
+
+
+class KubectlError(click.ClickException):
+    """A failure of kubectl."""
+
+
+def call(kubectl: Sequence[str], *arguments: str, body: Json | None = None) -> Json:
+    """Run kubectl, and return the object that it prints, or {}. Raises KubectlError."""
+    command = [*kubectl, *arguments, "--output=json"]
+    done = subprocess.run(command, input=json.dumps(body), capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise KubectlError(printable(done.stderr.strip()))
+    return dict(json.loads(done.stdout or "{}"))
+
+
+def check_permissions(kubectl: Sequence[str], *, has_login: bool) -> None:
+    """Raise CannotStartError unless the user may start, follow and delete a Job."""
+    for action in (*_PERMISSIONS, *(["create secrets"] if has_login else [])):
+        if subprocess.run([*kubectl, "auth", "can-i", *action.split()], capture_output=True, check=False).returncode:
+            raise CannotStartError(f"you may not {action.replace(' --subresource=', '/')}")
+
+
+@dataclass
+class Ending:
+    """How a command has ended. `report` has what `in_pod` has said about it."""
+
+    code: int = 1
+    report: dict[str, str] = field(default_factory=dict)
+
+
+class JobRunner:
+    """The Job of one name. Methods raise click.ClickException."""
+
+    def __init__(self, kubectl: Sequence[str], name: str) -> None:
+        self._kubectl, self.name = kubectl, name
+        self._job: Json = {}
+        self._seen = 0  # lines of its log
+
+    def find(self, image: str, key: Sequence[str]) -> bool:
+        """Return whether an earlier run has started the Job, which must have this image and the arguments `key`."""
+        self._job = call(self._kubectl, "get", "job", self.name, "--ignore-not-found")
+        if not self._job:
+            return False
+        first = self._job["spec"]["template"]["spec"]["containers"][0]
+        words = {word.replace("$$", "$") for word in (*first.get("command", ()), *first.get("args", ()))}
+        if first["image"] != image or not words.issuperset(key):
+            raise click.ClickException(
+                f"the Job {self.name} exists, but with another image or command. See `{self._hint('logs')}`. To "
+                f"start your own, first run `{self._hint('delete')}`"
+            )
+        if self._job["spec"].get("suspend"):  # its plugin was killed. Only a Job that this run creates gets the login
+            self.delete()
+        return bool(self._job)
+
+    @property
+    def has_ended(self) -> bool:
+        return self._final_condition() is not None
+
+    def start(self, job: Json, secret: str, files: Mapping[str, bytes]) -> None:
+        """Create the Job, and then a Secret that it owns. Raises CannotStartError."""
+        limits = {"suspend": True, "ttlSecondsAfterFinished": _KEPT_SECONDS, "activeDeadlineSeconds": _DEADLINE}
+        try:
+            self._job = call(self._kubectl, "create", "--filename=-", body=job | {"spec": job["spec"] | limits})
+        except KubectlError as error:
+            if call(self._kubectl, "get", "job", self.name, "--ignore-not-found"):
+                raise  # another run is ahead, so this one must not do the work in some other way
+            raise CannotStartError(f"the Job was refused: {error.message}") from error
+        uid = self._job["metadata"]["uid"]
+        owner = {"apiVersion": "batch/v1", "kind": "Job", "name": self.name, "uid": uid}
+        metadata = {"name": secret, "labels": job["metadata"]["labels"], "ownerReferences": [owner]}
+        data = {key: base64.b64encode(value).decode() for key, value in files.items()}
+        try:
+            if files:
+                body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "immutable": True, "data": data}
+                call(self._kubectl, "create", "--filename=-", body=body)
+            patch = json.dumps({"metadata": {"uid": uid}, "spec": {"suspend": False}})
+            call(self._kubectl, "patch", "job", self.name, "--type=merge", f"--patch={patch}")
+        except KubectlError as error:
+            self.delete()
+            raise CannotStartError(f"the Job or its Secret was refused: {error.message}") from error
+
+    def announce(self, verb: str) -> None:
+        if ended := self._final_condition():
+            print_error(f"The Job {self.name} ended at {ended['lastTransitionTime']}. This is its result:")
+        else:
+            print_error(f"{verb} the Job {self.name}, which goes on without you. To stop it: {self._hint('delete')}")
+
+    def follow(self, *, is_silent: bool = False) -> Ending:
+        """Print the Job's output until it ends, and delete it. Raises CannotStartError."""
+        ending = Ending()
+        try:
+            pod = self._await_start()
+            while True:
+                state = _state(pod)
+                self._print_log(pod["metadata"]["name"], ending, is_silent=is_silent, is_final="terminated" in state)
+                if ended := state.get("terminated"):
+                    break
+                time.sleep(_POLL_INTERVAL)
+                if not (pod := self._pod()) or (pod["status"]["phase"] == "Failed" and "terminated" not in _state(pod)):
+                    self.delete()
+                    raise click.ClickException(f"the Job {self.name} was stopped. Run the same command again")
+        except CannotStartError:
+            self.delete()
+            raise
+        except (KeyboardInterrupt, SystemExit, KubectlError):
+            print_error(f"The Job {self.name} goes on. Run the same command again to follow it.")
+            raise
+        self.delete()
+        if problem := ending.report.get("unreachable"):
+            raise CannotStartError(f"a pod cannot log in to {printable(problem)}")
+        ending.code = ended["exitCode"]
+        if ended.get("reason") not in ("Completed", "Error"):
+            ending.report.setdefault("error", f"the Job's pod has ended: {ended.get('reason')}")
+        return ending
+
+    def delete(self) -> None:
+        """Delete the Job, and wait until Kubernetes has deleted its pod and its Secret."""
+        command = [*self._kubectl, "delete", "job", self.name, "--ignore-not-found", "--cascade=foreground"]
+        self._job = {}
+        done = subprocess.run([*command, "--timeout=90s"], capture_output=True, text=True, check=False)
+        if done.returncode:
+            print_error(f"Warning: the Job {self.name} is not deleted yet: {printable(done.stderr.strip())}")
+
+    def _hint(self, verb: str) -> str:
+        return shlex.join([*self._kubectl, verb, f"job/{self.name}"])
+
+    def _final_condition(self) -> Json | None:
+        conditions = self._job.get("status", {}).get("conditions", ())
+        return next((one for one in conditions if one["type"] in ("Complete", "Failed")), None)
+
+    def _pod(self) -> Json:
+        pods = call(self._kubectl, "get", "pods", f"--selector=controller-uid={self._job['metadata']['uid']}")["items"]
+        return pods[0] if pods else {}
+
+    def _await_start(self) -> Json:
+        """Return the pod once the command has started. Raises CannotStartError."""
+        deadline, told = time.monotonic() + _START_TIMEOUT, set[str]()
+        while (_state(pod := self._pod())).keys().isdisjoint(("running", "terminated")):
+            if problem := _find_obstacle(pod):
+                raise CannotStartError(f"the Job's pod cannot start: {printable(problem)}")
+            if not pod and (self.has_ended or self._job.get("status", {}).get("failed")):  # it may have run
+                self.delete()
+                raise click.ClickException(f"the pod of the Job {self.name} is gone. Run the same command again")
+            for event in self._warnings(pod or self._job):
+                message = printable(event["message"])
+                if event["reason"] == "FailedCreate":
+                    raise CannotStartError(f"the Job's pod was refused: {message}")
+                if message not in told:
+                    told.add(message)
+                    print_error(f"Waiting for the Job's pod: {message}")
+            if time.monotonic() > deadline:
+                raise CannotStartError(f"the Job's pod has not started in {_START_TIMEOUT:.0f} s")
+            time.sleep(_POLL_INTERVAL)
+            if not (job := call(self._kubectl, "get", "job", self.name, "--ignore-not-found")):
+                raise click.ClickException(f"the Job {self.name} was stopped. Run the same command again")
+            self._job["status"] = job.get("status", {})
+        return pod
+
+    def _warnings(self, subject: Json) -> list[Json]:
+        selector = f"--field-selector=type=Warning,involvedObject.uid={subject['metadata']['uid']}"
+        with contextlib.suppress(KubectlError):  # not every user may read events
+            return list(call(self._kubectl, "get", "events", selector)["items"])
+        return []
+
+    def _print_log(self, pod: str, ending: Ending, *, is_silent: bool, is_final: bool) -> None:
+        """Print the lines that are new, until the pod ends or the connection does."""
+        command = [*self._kubectl, "logs", pod, f"--container={CONTAINER}", "--follow"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
+            assert process.stdout is not None
+            try:
+                for number, line in enumerate(process.stdout):
+                    if number < self._seen or not (is_final or line.endswith(b"\n")):
+                        continue
+                    self._seen += 1
+                    if line.startswith(REPORT):
+                        ending.report |= json.loads(line[1:])
+                        if (file := ending.report.pop("file", None)) and not is_final:
+                            self._copy(pod, file)
+                    elif not is_silent:
+                        click.echo(line.removeprefix(OUTPUT), nl=False, err=not line.startswith(OUTPUT))
+            except BaseException:
+                process.kill()
+                raise
+        if is_final and process.returncode:
+            raise KubectlError(f"cannot read the log of the Job {self.name}: see `{self._hint('logs')}`")
+
+    def _copy(self, pod: str, file: str) -> None:
+        """Copy a file into the current directory, and let the Job go on, unless an earlier run has done so."""
+        shell = [*self._kubectl, "exec", pod, f"--container={CONTAINER}", "--", "sh", "-ec"]
+        if not subprocess.run([*shell, 'test -e "$0.kept"', file], capture_output=True, check=False).returncode:
+            return
+        copy = Path(Path(file).name).absolute()
+        try:
+            with whole_file(copy) as out:
+                subprocess.run([*shell, 'cat "$0"', file], stdout=out, check=True)
+            receipt = 'printf %s "$1" > "$0.new"; mv "$0.new" "$0.kept"'
+            subprocess.run([*shell, receipt, file, str(copy)], check=True)
+        except (OSError, subprocess.CalledProcessError) as error:
+            raise KubectlError(f"cannot copy {copy.name} from the Job, which waits for that: {error}") from error
+
+
+def _state(pod: Json) -> Json:
+    statuses = pod.get("status", {}).get("containerStatuses", ())
+    return next((one["state"] for one in statuses if one["name"] == CONTAINER), {})
+
+
+def _find_obstacle(pod: Json) -> str | None:
+    status = pod.get("status", {})
+    for container in (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ())):
+        waiting, ended = container["state"].get("waiting", {}), container["state"].get("terminated", {})
+        if waiting.get("reason") in _HOPELESS or ended.get("exitCode"):
+            about = waiting or ended
+            return f"{container['image']}: {about.get('message', about['reason']).strip()}"
+    return status.get("message", "it has failed") if status.get("phase") == "Failed" else None

@@ -1,0 +1,74 @@
+"""Runs a command on this machine, with port-forwards to a pod's admin API and to the servers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import click
+
+from kingbus_node.cli import main as kingbus
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.kubectl.cluster import fail, print_error
+from kingbus_node.cli.kubectl.port_forward import AdminForward, ServerRoutes
+
+_CREDENTIALS: Final = 'cat "$KINGBUS_ADMIN_TOKEN_FILE" "$KINGBUS_ADMIN_CA_FILE"'
+"""A shell command that prints the admin token and the CA certificate in a pod."""
+
+
+def run_kingbus(words: Sequence[str]) -> int:
+    """Run a ``kingbus`` command in this process, and return its exit code."""
+    try:
+        kingbus(words, prog_name="kubectl kingbus")
+    except SystemExit as end:
+        return end.code if isinstance(end.code, int) else 0
+    return 0
+
+
+@contextlib.contextmanager
+def server_routes(kubectl: Sequence[str]) -> Iterator[None]:
+    """Let a command with the DBA's account reach the servers by the names that pods use."""
+    try:
+        with needs_node_extra():
+            from kingbus_node.dbserver.dba.login import ROUTE
+    except click.ClickException as error:
+        fail(error.message)
+    with contextlib.closing(ServerRoutes(kubectl)) as routes:
+        ROUTE.set(routes.open)
+        yield
+
+
+def run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: str, edited: str | None = None) -> int:
+    """Run a command against a pod, and return its exit code. Print `health` if the pod is unreachable.
+
+    `edited`: the BinlogCluster that the command changes in the place of a cluster's directory.
+    """
+    credentials = [*kubectl, "exec", pod, "--container=kingbus", "--", "sh", "-c", _CREDENTIALS]
+    with contextlib.closing(AdminForward(kubectl, pod)) as forward, tempfile.NamedTemporaryFile("w") as ca_file:
+        if edited is not None:
+            from kingbus_node.cli.job import LOCATION
+            from kingbus_node.jobs.cluster_files.spec_rollout import BinlogCluster, SpecRollout
+
+            LOCATION.set(functools.partial(BinlogCluster, rollout=SpecRollout(kubectl, edited, forward.renew)))
+        try:
+            result = subprocess.run(credentials, stdout=subprocess.PIPE, text=True, check=False)
+            if result.returncode:  # kubectl has printed the error
+                if health:
+                    print_error(f"{health}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")
+                return result.returncode
+            token, begin, certificates = result.stdout.partition("-----BEGIN")
+            ca_file.write(begin + certificates)
+            ca_file.flush()
+            os.environ["KINGBUS_ADMIN"] = f"https://localhost:{forward.port()}"
+            os.environ["KINGBUS_ADMIN_CA_FILE"] = ca_file.name
+            os.environ["KINGBUS_ADMIN_TOKEN"] = token.strip()
+            os.environ.pop("KINGBUS_ADMIN_TOKEN_FILE", None)
+            return run_kingbus(words)
+        except ConnectionError as error:
+            sys.exit(str(error))

@@ -1,0 +1,300 @@
+"""Runs a long command as a Job, or decides that it has to run on this machine."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import json
+import secrets
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+import yaml
+
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.job import ask
+from kingbus_node.cli.kubectl.arguments import CONFIG, CONFIG_DIR, LOGIN_FILES, Command, parse
+from kingbus_node.cli.kubectl.cluster import Cluster, print_error
+from kingbus_node.cli.kubectl.commands import Needs
+from kingbus_node.cli.kubectl.job_runner import (
+    CannotStartError,
+    Ending,
+    JobRunner,
+    KubectlError,
+    call,
+    check_permissions,
+)
+from kingbus_node.cli.kubectl.manifest import CONTAINER, Json, build_job
+from kingbus_node.cli.kubectl.port_forward import find_target
+from kingbus_node.cli.options import default_directory
+from kingbus_node.util.addresses import Address
+
+if TYPE_CHECKING:
+    from kingbus_node.dbserver.dba.login import Login
+
+_RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
+_FILL: Final = Needs(job=True, client=True)
+_LOOPBACK: Final = ("localhost", "127.", "::1")
+
+
+def run_in_pod(kubectl: Sequence[str], pod: str, words: Sequence[str]) -> int | None:
+    """Run a short command that reads the archive in a node's pod. Return its exit code, or None if it runs here."""
+    try:
+        _require_pods_files(parse(words))
+    except CannotStartError as error:
+        _say_local(error)
+        return None
+    command = [*kubectl, "exec", pod, f"--container={CONTAINER}", "--", "kingbus", *words, f"--config={CONFIG}"]
+    if words[1] == "fetch" and sys.stdout.isatty():
+        raise click.UsageError("a backup does not belong on a terminal: redirect the output")
+    return subprocess.run(command, check=False).returncode
+
+
+class LongJobs:
+    """The Jobs of one cluster and one user. Methods raise click.ClickException."""
+
+    def __init__(self, kubectl: Sequence[str], cluster: Cluster, pod: str | None, tool_image: str | None) -> None:
+        self._kubectl, self._cluster, self._pod, self._tool_image = kubectl, cluster, pod, tool_image
+        self._backups: Json = cluster.resource["spec"].get("archive", {}).get("backups", {})
+        self._fills_here = False
+
+    def run(self, words: Sequence[str], needs: Needs, *, prints_manifest: bool) -> int | None:
+        """Run a command as a Job, and return its exit code. Return None, and say why, if it is to run here."""
+        command = parse(words)
+        try:
+            _require_pods_files(command, ignores_directory=prints_manifest)
+        except CannotStartError as error:
+            if prints_manifest:
+                raise click.ClickException(f"this cannot be a Job, because {error}") from error
+            _say_local(error)
+            return None
+        try:
+            if prints_manifest:
+                self._print_manifest(command, needs)
+                return 0
+            ending = self._run(command, needs)
+        except CannotStartError as error:
+            if needs.archive or prints_manifest:
+                raise click.ClickException(f"cannot run this as a Job, because {error}") from error
+            _say_local(error)
+            return None
+        if "error" in ending.report:
+            click.ClickException(ending.report["error"]).show()
+        return ending.code
+
+    def _run(self, command: Command, needs: Needs) -> Ending:
+        check_permissions(self._kubectl, has_login="defaults_file" in command.parameters)
+        typed = command.with_values(yes=None, **dict.fromkeys(LOGIN_FILES))
+        runner = self._runner(typed.words())
+        if runner.find(self._image, [*_RUNNER, *typed.with_values(until=None).words()]):
+            runner.announce("Following")
+            return runner.follow()
+        if not needs.archive and any(
+            name in command.values and not Path(command.values[name]).is_file() for name in LOGIN_FILES
+        ):
+            raise CannotStartError("a login is not in a regular file")  # a pipe could not be read again here
+        command = _with_account(command)
+        self._start(runner, command, needs, lambda: _read_files(command))
+        runner.announce("Started")
+        return runner.follow()
+
+    def _start(
+        self, runner: JobRunner, command: Command, needs: Needs, read: Callable[[], Mapping[str, bytes]]
+    ) -> None:
+        words = _pod_words(command, needs)
+        self._check_release(words)
+        reached = [] if needs.archive else [*command.servers(), *self._source()]
+        program = [*_RUNNER, *(f"--reach={server}" for server in dict.fromkeys(reached)), "--"]
+        secret = f"{runner.name}-{secrets.token_hex(4)}"  # nobody can have prepared a pod that waits for it
+        files = read()
+        words += ["--yes"] if _confirm(command) else []
+        runner.start(self._build(runner.name, command, needs, program, words, secret if files else None), secret, files)
+
+    def _print_manifest(self, command: Command, needs: Needs) -> None:
+        if command.values.get("rewind") or command.values.get("rebuild"):
+            raise CannotStartError("the errant transactions that it saves would be deleted with the pod")
+        words = _pod_words(command, needs)
+        name = self._name(words)
+        keys = [key for key in LOGIN_FILES.values() if any(word.endswith(f"/login/{key}") for word in words)]
+        if keys:
+            sources = " ".join(f"--from-file={key}" for key in keys)
+            click.echo(f"# The Job needs this Secret: kubectl create secret generic {name} {sources}")
+        job = self._build(name, command, needs, ["kingbus"], words, name if keys else None)
+        click.echo(yaml.safe_dump(json.loads(json.dumps(job)), sort_keys=False), nl=False)  # without YAML's aliases
+
+    def _build(
+        self,
+        name: str,
+        command: Command,
+        needs: Needs,
+        program: Sequence[str],
+        words: Sequence[str],
+        secret: str | None,
+    ) -> Json:
+        image, pull_secrets = self._find_tool_image(command.servers()[0]) if needs.client else (None, [])
+        return build_job(
+            name,
+            self._statefulset,
+            program,
+            words,
+            pods=[self._pod] if self._pod else self._cluster.pods,
+            secret=secret,
+            tool_image=image,
+            pull_secrets=pull_secrets,
+            resources=self._backups.get("resources"),
+        )
+
+    def _find_tool_image(self, server: Address) -> tuple[str, Sequence[Json]]:
+        """Return an image with the server's client program, and the Secrets that pull it."""
+        if self._tool_image:
+            return self._tool_image, []
+        with contextlib.suppress(KubectlError, ValueError, IndexError):  # it has no target, or that has no pod
+            *namespace, _ = target = find_target(self._kubectl, server.host)
+            found = call(self._kubectl, "get", *target)
+            if found["kind"] == "Service":
+                selector = ",".join(f"{key}={value}" for key, value in found["spec"]["selector"].items())
+                found = call(self._kubectl, "get", *namespace, "pods", f"--selector={selector}")["items"][0]
+
+            def rank(container: Json) -> tuple[bool, bool]:
+                ports = [one["containerPort"] for one in container.get("ports", ())]
+                return container["name"] in ("mysql", "mysqld", "mariadb"), server.port in ports
+
+            is_here = found["metadata"]["namespace"] == self._cluster.resource["metadata"]["namespace"]
+            pull_secrets = found["spec"].get("imagePullSecrets", []) if is_here else []
+            return max(found["spec"]["containers"], key=rank)["image"], pull_secrets
+        if "toolImage" not in self._backups:
+            raise CannotStartError(f"{server} has no pod from which to take the mysql client: give --tool-image")
+        return self._backups["toolImage"], []
+
+    def _check_release(self, words: Sequence[str]) -> None:
+        """Raise CannotStartError if a pod lacks the options. A restore must work while no pod does, too."""
+        shell = ["sh", "-c", '"$@" >/dev/null 2>&1 || echo earlier', "sh", *_RUNNER, "--check", "--", *words]
+        command = [*self._kubectl, "exec", self._pod or self._cluster.any_pod, f"--container={CONTAINER}", "--", *shell]
+        if subprocess.run(command, capture_output=True, check=False).stdout:
+            raise CannotStartError("the pods run an earlier release of Kingbus")
+
+    def _source(self) -> list[str]:
+        endpoint = self._cluster.resource["status"].get("source", {}).get("endpoint")
+        return [endpoint] if endpoint else []
+
+    def _runner(self, words: Sequence[str]) -> JobRunner:
+        return JobRunner(self._kubectl, self._name(words, self._user))
+
+    def _name(self, words: Sequence[str], user: str = "") -> str:
+        digest = hashlib.sha256(json.dumps([self._cluster.name, user, words]).encode()).hexdigest()[:10]
+        path = words[:1] if words[0] == "restore" else words[:2]
+        return "-".join([self._cluster.name[:30].rstrip("-."), *path, digest])
+
+    @functools.cached_property
+    def _user(self) -> str:
+        try:
+            return str(call(self._kubectl, "auth", "whoami")["status"]["userInfo"]["username"])
+        except KubectlError:  # before Kubernetes 1.28
+            return ""
+
+    @functools.cached_property
+    def _statefulset(self) -> Json:
+        return call(self._kubectl, "get", "statefulset", self._cluster.name)
+
+    @property
+    def _image(self) -> str:
+        containers = self._statefulset["spec"]["template"]["spec"]["containers"]
+        return next(str(one["image"]) for one in containers if one["name"] == CONTAINER)
+
+
+def _say_local(error: CannotStartError) -> None:
+    print_error(f"Running on this machine, because {error}.")
+
+
+def _require_pods_files(command: Command, *, ignores_directory: bool = False) -> None:
+    """Raise CannotStartError if the command is about a file or an address of this machine."""
+    if option := command.find_local_option():
+        raise CannotStartError(f"{option} names something there")
+    try:
+        servers = command.servers()
+    except ValueError as error:
+        raise click.ClickException(str(error)) from error
+    if local := next((server for server in servers if server.host.startswith(_LOOPBACK)), None):
+        raise CannotStartError(f"a pod cannot reach {local}")
+    directory = default_directory()
+    if "config" in command.parameters and directory.is_dir() and not ignores_directory:
+        with contextlib.suppress(click.ClickException), _reading():
+            from kingbus_node.jobs.cluster_files.location import ClusterDirectory
+
+            if (config := ClusterDirectory(directory).archive_config()) and config.archive.url:
+                raise CannotStartError(f"the directory {directory} has archive settings")
+
+
+def _confirm(command: Command) -> bool:
+    """Ask the question that a rebuild would, and return whether the Job needs --yes for it."""
+    values = command.values
+    if not values.get("rebuild") or values.get("yes") or values.get("dry_run"):
+        return False
+    if not sys.stdin.isatty():
+        raise CannotStartError("a Job cannot ask: add --yes")
+    if not ask(f"Delete all databases and accounts on {values['server']}?"):
+        raise click.ClickException(f"{values['server']} was not rebuilt")
+    return True
+
+
+def _with_account(command: Command) -> Command:
+    """Let ``replicas add`` take its account's password from the cluster's directory, if this machine has one."""
+    if command.path != ["replicas", "add"] or "password_file" in command.values:
+        return command
+    with _reading():
+        from kingbus_node.jobs.cluster_files.files import ClusterFiles
+
+        files = ClusterFiles(default_directory())
+        return command.with_values(password_file=files) if files.exists else command
+
+
+def _pod_words(command: Command, needs: Needs) -> list[str]:
+    translated = command.for_pod()
+    if command.path == ["replicas", "add"] and "password_file" not in command.values:
+        translated = translated.with_values(password_file=f"{CONFIG_DIR}/users/{command.values.get('user', 'repl')}")
+    uses_backup = needs.archive or (needs.client and "donor" not in command.values)
+    return translated.with_values(config=CONFIG if uses_backup else None).words()
+
+
+def _read_files(command: Command) -> dict[str, bytes]:
+    """Return the contents of the Secret of a command's Job."""
+    if "defaults_file" not in command.parameters:
+        return {}
+    with _reading():
+        from kingbus_node.dbserver.dba.login import Login
+        from kingbus_node.jobs.cluster_files.files import ClusterFiles
+        from kingbus_node.jobs.copies.inputs import find_account
+
+        values = command.values
+        paths = [values.get("defaults_file"), *filter(None, [values.get("source_defaults_file")])]
+        files = _login_files([Login.read(path) for path in paths])
+        if isinstance(password := values.get("password_file"), ClusterFiles):
+            files[LOGIN_FILES["password_file"]] = find_account(password, values.get("user"), None, "").password.encode()
+        elif password is not None:
+            files[LOGIN_FILES["password_file"]] = password.read_bytes()
+        return files
+
+
+def _login_files(logins: Sequence[Login]) -> dict[str, bytes]:
+    from kingbus_node.cli.kubectl.login_files import login_files
+
+    pairs = zip(LOGIN_FILES.values(), logins, strict=False)
+    return {name: content for key, login in pairs for name, content in login_files(key, login).items()}
+
+
+@contextlib.contextmanager
+def _reading() -> Iterator[None]:
+    """Turn a failure to read this machine's files into a ClickException."""
+    with needs_node_extra():
+        from kingbus_node.config.loader import ConfigError
+        from kingbus_node.dbserver.dba.errors import OperationError
+
+        try:
+            yield
+        except (OperationError, ConfigError, OSError) as error:
+            raise click.ClickException(str(error)) from error

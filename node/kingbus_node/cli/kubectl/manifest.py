@@ -1,0 +1,108 @@
+"""Builds a command's Job from the cluster's StatefulSet, so that the pod has the nodes' image, settings and rights."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from kingbus_node.cli.kubectl.arguments import CONFIG_DIR, LOGIN_DIR
+from kingbus_node.util.client_programs import COPY_CLIENT
+
+Json = dict[str, Any]
+
+CONTAINER: Final = "kingbus"
+_PATH: Final = "/tools/bin:/opt/kingbus/bin:/usr/local/bin:/usr/bin:/bin"
+_REQUESTS: Final = {"requests": {"cpu": "100m", "memory": "256Mi"}}
+_NODES_ONLY: Final = ("initContainers", "affinity", "topologySpreadConstraints", "readinessGates")
+_NODES_VOLUMES: Final = ("tmp", "source", "source-admin", "source-tls", "access-tls")
+_INHERITED_VARIABLES: Final = ("KINGBUS_ARCHIVE__", "KINGBUS_ADMIN_CA_FILE", "KINGBUS_ADMIN_TOKEN_FILE")
+
+
+def build_job(
+    name: str,
+    statefulset: Json,
+    command: Sequence[str],
+    arguments: Sequence[str],
+    *,
+    pods: Sequence[str],
+    secret: str | None,
+    tool_image: str | None,
+    pull_secrets: Sequence[Json] = (),
+    resources: Json | None = None,
+) -> Json:
+    """Return a Job that runs a command once. `pods` answer its admin requests, and `secret` has its login."""
+    template, namespace = statefulset["spec"]["template"], statefulset["metadata"]["namespace"]
+    spec = template["spec"]
+    node = next(one for one in spec["containers"] if one["name"] == CONTAINER)
+    volumes, mounts = _inherit_volumes(spec, node, arguments)
+    for volume, path in (("tmp", "/tmp"), ("tools", "/tools")):
+        volumes.append({"name": volume, "emptyDir": {}})
+        mounts.append({"name": volume, "mountPath": path})
+    if secret is not None:
+        volumes.append({"name": "login", "secret": {"secretName": secret, "defaultMode": 0o440}})
+        mounts.append({"name": "login", "mountPath": LOGIN_DIR, "readOnly": True})
+    urls = ",".join(f"https://{pod}.{statefulset['spec']['serviceName']}.{namespace}.svc:8080" for pod in pods)
+    variables = [one for one in node.get("env", ()) if _is_inherited(one["name"])]
+    common = _only(node, "securityContext") | {"resources": _REQUESTS if resources is None else resources}
+    container = _only(node, "name", "image", "imagePullPolicy", "envFrom") | common
+    container |= {
+        "command": [*map(_literal, command)],
+        "args": [*map(_literal, arguments)],
+        "workingDir": "/tmp",
+        "env": [*variables, {"name": "KINGBUS_ADMIN", "value": urls}, {"name": "PATH", "value": _PATH}],
+        "volumeMounts": mounts,
+    }
+    pod = {key: value for key, value in spec.items() if key not in _NODES_ONLY}
+    pod |= {"restartPolicy": "Never", "automountServiceAccountToken": False}
+    pod |= {"containers": [container], "volumes": volumes}
+    if tool_image is not None:
+        tools = {"name": "tools", "image": tool_image, "command": ["sh", "-ec", COPY_CLIENT]}
+        tools_mount = {"volumeMounts": [{"name": "tools", "mountPath": "/tools"}]}
+        pod["initContainers"] = [tools | common | tools_mount | {"terminationMessagePolicy": "FallbackToLogsOnError"}]
+    if pull_secrets:
+        pod["imagePullSecrets"] = [
+            *{one["name"]: one for one in (*spec.get("imagePullSecrets", ()), *pull_secrets)}.values()
+        ]
+    labels = _users_own(template["metadata"]["labels"]) | {"app.kubernetes.io/component": "job"}
+    labels["app.kubernetes.io/managed-by"] = "kubectl-kingbus"
+    annotations = _users_own(template["metadata"].get("annotations", {}))
+    annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] = "false"
+    return {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": name, "namespace": namespace, "labels": labels},
+        "spec": {
+            "backoffLimit": 0,
+            "template": {"metadata": {"labels": dict(labels), "annotations": annotations}, "spec": pod},
+        },
+    }
+
+
+def _inherit_volumes(spec: Json, node: Json, arguments: Sequence[str]) -> tuple[list[Json], list[Json]]:
+    """Return the volumes and mounts, without the nodes' data, accounts and private keys."""
+    needs_users = any(f"={CONFIG_DIR}/users/" in word for word in arguments)
+    left_out = {*_NODES_VOLUMES, *(() if needs_users else ("users",))}
+    volumes = {one["name"]: one for one in spec["volumes"] if one["name"] not in left_out}
+    volumes["tls"] = {
+        "name": "tls",
+        "secret": volumes["tls"]["secret"] | {"items": [{"key": "ca.crt", "path": "ca.crt"}]},
+    }
+    mounts = [one for one in node["volumeMounts"] if one["name"] in volumes]
+    return [volumes[name] for name in dict.fromkeys(one["name"] for one in mounts)], mounts
+
+
+def _is_inherited(variable: str) -> bool:
+    return not variable.startswith("KINGBUS_") or variable.startswith(_INHERITED_VARIABLES)
+
+
+def _literal(word: str) -> str:
+    return word.replace("$", "$$")  # Kubernetes expands $(NAME)
+
+
+def _only(fields: Json, *names: str) -> Json:
+    return {name: fields[name] for name in names if name in fields}
+
+
+def _users_own(fields: Mapping[str, str]) -> dict[str, str]:
+    """Leave out the labels or annotations by which the operator knows its pods."""
+    return {key: value for key, value in fields.items() if not key.startswith("kingbus.io/")}

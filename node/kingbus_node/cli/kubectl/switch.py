@@ -1,0 +1,52 @@
+"""``kubectl kingbus source switch``, which also changes the BinlogCluster."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from kingbus_node.cli.kubectl.cluster import Cluster, fail, print_error
+from kingbus_node.cli.kubectl.local import run_on_pod
+
+_SWITCH_FLAGS: Final = ("--force", "--accept-purged", "--reset-log")
+
+
+def switch_source(kubectl: Sequence[str], cluster: Cluster, words: Sequence[str]) -> int:
+    """Switch the source, update ``spec.source.endpoints`` (which the operator enforces), and return the exit code.
+
+    The spec is patched first, which checks the user's permission. The BinlogCluster is paused during the switch, and
+    its spec is reverted if the switch is refused.
+    """
+    arguments = words[2:]
+    endpoints = [word.rpartition(":") for word in arguments if not word.startswith("-")]
+    if not all(host and port.isdigit() for host, _, port in endpoints) or not endpoints:
+        fail("expected kubectl kingbus source switch HOST:PORT")
+    if unknown := {word for word in arguments if word.startswith("-")}.difference(_SWITCH_FLAGS, ["--begin-anew"]):
+        fail(
+            f"unsupported option {', '.join(unknown)}: expected {', '.join(_SWITCH_FLAGS)}. Put other settings in "
+            "spec.source of the BinlogCluster"
+        )
+
+    def change(spec: Mapping[str, object]) -> int:
+        patch = ["patch", "binlogcluster", cluster.name, "--type=merge", "--patch", json.dumps({"spec": spec})]
+        return subprocess.run([*kubectl, *patch], stdout=subprocess.DEVNULL, check=False).returncode
+
+    def source(servers: object, step: int) -> dict[str, object]:
+        """With a revision, the API server accepts other endpoints only together with a higher one."""
+        raised = {} if cluster.revision is None else {"failover": {"revision": cluster.revision + step}}
+        return {"endpoints": servers, **raised}
+
+    named = [{"host": host.strip("[]"), "port": int(port)} for host, _, port in endpoints]
+    if code := change({"paused": True, "source": source(named, 1)}):
+        return code
+    after: dict[str, object] = {"paused": cluster.paused, "source": source(cluster.endpoints, 2)}
+    try:
+        code = run_on_pod(kubectl, cluster.any_pod, words, cluster.health)
+        if code == 0:
+            after = {"paused": cluster.paused}
+    finally:
+        if change(after):
+            print_error(f"{cluster.name} is still paused. Set this in its spec: {json.dumps(after)}")
+    return code
