@@ -58,7 +58,7 @@ _RPC_TIMEOUT = 3.0
 
 @dataclass(frozen=True, slots=True)
 class Counters:
-    """Totals since the node started, which appear only in metrics."""
+    """Totals since the node started, and other values that appear only in metrics."""
 
     leader_changes: int = 0
     source_events: int = 0
@@ -74,6 +74,8 @@ class Counters:
     """Errors sent to replicas, by MySQL error number."""
     send_latency: LatencyHistogram = field(default_factory=LatencyHistogram)
     """Time from the source's commit until it was sent to the replicas that had caught up."""
+    first_backup: float | None = None
+    """See `ArchiveState.first_backup`."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -255,6 +257,8 @@ class NodeBackend:
 
     def counters(self) -> Counters:
         source, connections = self.ingest.status(), self.supervisor.connections
+        metadata = self.log.state.metadata
+        gap_time = 0 if metadata.archive_gap is None else metadata.archive_gap.time
         return Counters(
             leader_changes=self.cluster.leader_changes,
             source_events=source.events,
@@ -267,6 +271,7 @@ class NodeBackend:
             sent_bytes=connections.sent_bytes(),
             saved_bytes=connections.saved_bytes(),
             send_latency=connections.send_latency,
+            first_backup=self.archive.state.first_backup(gap_time, metadata.reset_file) if self.archive else None,
         )
 
     def binlogs(self) -> Sequence[Binlog]:

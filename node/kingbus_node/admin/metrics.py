@@ -117,6 +117,10 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     text = "Former sources whose automatic rewind was refused. Leader only, with source.failover on."
     refused = sum(server.rejoin is not None and server.rejoin.state is RejoinState.REFUSED for server in servers)
     yield gauge("managed_servers_rewind_refused", text, refused if servers else None)
+    text = "Former sources by the state of their automatic rejoin. Leader only, with source.failover on."
+    rejoins = [server.rejoin.state for server in servers if server.rejoin is not None]
+    counts = [(state.value, rejoins.count(state)) for state in RejoinState if servers]
+    yield _gauges("managed_servers_rejoins", text, "state", counts)
     text = "The errant transactions in each file that an automatic rewind has saved, until it is dismissed."
     saved = GaugeMetricFamily("kingbus_saved_errant_transactions", text, labels=["id", "place"])
     for file in status.saved_errant:
@@ -134,6 +138,13 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("archive_failing", text, bool(status.unreadable or (archive and (archive.trouble or archive.hole))))
     text = "Size of the archive in bytes. Leader only, with an archive."
     yield gauge("archive_bytes", text, None if archive is None else archive.bytes)
+    text = "The Unix time up to which all of the source's commits are archived. Leader only, with an archive."
+    yield gauge("archive_recoverable_timestamp_seconds", text, None if archive is None else archive.recoverable)
+    text = (
+        "When the oldest backup began that is newer than the oldest archived binlog, the last gap and the last log "
+        "reset, as Unix time. Leader only, and only if there is one."
+    )
+    yield gauge("archive_first_backup_timestamp_seconds", text, counters.first_backup)
     text = "When the newest backup in the archive began, as Unix time. Leader only, and only if there is a backup."
     yield gauge("archive_last_backup_timestamp_seconds", text, None if archive is None else archive.last_backup)
     verified, latest = (None, None) if archive is None else (archive.last_verified, archive.last_verification)

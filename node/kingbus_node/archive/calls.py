@@ -48,6 +48,17 @@ class ArchiveState:
     last_backup_id: str = ""
     last_verified: VerificationRecord | None = None  # the newest success of ``backup verify``
     last_verification: VerificationRecord | None = None  # its newest result of any kind
+    backups: Sequence[tuple[float, int]] = ()  # `Backup.started` and `Backup.history` of each
+
+    def first_backup(self, gap_time: float, history: int) -> float | None:
+        """Return when the oldest backup began that no expiry, gap or log reset cuts off from the newest binlogs.
+
+        This downloads no binlog, so unlike `usable_backups.list_backups` it misses a damaged or diverged backup.
+        """
+        if self.earliest is None:
+            return None
+        since = max(self.earliest, gap_time)
+        return min((started for started, own in self.backups if started >= since and own == history), default=None)
 
 
 class ArchiveReports(Protocol):

@@ -212,7 +212,7 @@ class ArchiveWorker:
                     logger.exception("unexpected error while looking for the oldest archived binlog")
 
     def _backup_loop(self) -> None:
-        """On the leader, find the newest backup and verifications. That takes two listings, and each object once."""
+        """On the leader, find the backups and their verifications. That takes two listings, and each object once."""
         checked, due = self._upload_state, 0.0
         manifests, records = dict[str, Backup](), dict[str, VerificationRecord]()
         while True:
@@ -222,10 +222,12 @@ class ArchiveWorker:
                 continue
             checked, due = state, time.monotonic() + _BACKUP_INTERVALS * self._task.settings.interval
             try:
-                newest = _newest_backup(cache.catalog, manifests)
+                backups = _backups(cache.catalog, manifests)
+                newest = backups[-1] if backups else None
                 results = _verifications(cache.catalog, records)
                 state.last_verified, state.last_verification = last_verified(results), results[-1] if results else None
                 state.last_backup, state.last_backup_id = (None, "") if newest is None else (newest.started, newest.id)
+                state.backups = [(backup.started, backup.history) for backup in backups]
             except (StoreError, OSError) as error:
                 logger.debug("cannot list the backups: %s", error)
             except Exception:
@@ -274,18 +276,17 @@ def _record_earliest(state: ArchiveState, catalog: ArchiveCatalog, known: int | 
     return index
 
 
-def _newest_backup(catalog: ArchiveCatalog, manifests: dict[str, Backup]) -> Backup | None:
-    """Return the newest readable backup of the archive. `manifests` is a cache by id, which this keeps up to date."""
+def _backups(catalog: ArchiveCatalog, manifests: dict[str, Backup]) -> list[Backup]:
+    """Return the archive's readable backups, oldest first. This keeps the cache `manifests` up to date."""
     store = BackupStore(catalog.bucket, catalog.keys)
     ids = store.ids()
     for gone in manifests.keys() - ids:
         del manifests[gone]
-    for backup_id in reversed(ids):
+    for backup_id in ids:
         with contextlib.suppress(ObjectError, NoObjectError, ColdObjectError):
-            backup = manifests[backup_id] = manifests.get(backup_id) or store.get(backup_id)
-            if any(part.name == backup.archive for part in catalog.parts):
-                return backup
-    return None
+            manifests[backup_id] = manifests.get(backup_id) or store.get(backup_id)
+    names = {part.name for part in catalog.parts}
+    return [backup for backup in map(manifests.get, ids) if backup is not None and backup.archive in names]
 
 
 def _verifications(catalog: ArchiveCatalog, known: dict[str, VerificationRecord]) -> list[VerificationRecord]:

@@ -11,6 +11,7 @@ from kingbus_node.admin.backend import Counters
 from kingbus_node.admin.metrics import Metrics, snapshot
 from kingbus_node.api.cluster import CopyProgress
 from kingbus_node.api.source import Source
+from kingbus_node.archive.calls import ArchiveState
 from kingbus_node.serve.latency import LatencyHistogram
 
 PROMISED = [
@@ -112,6 +113,15 @@ def test_copy_progress_is_exported_only_during_a_copy() -> None:
     found = samples(scrape(FakeNode(replace(STATUS, copying=CopyProgress("node-2", 5, 20)))))
     assert found["kingbus_store_copied_bytes", ""] == 5
     assert found["kingbus_store_copy_total_bytes", ""] == 20
+
+
+def test_first_backup_follows_the_oldest_binlog_the_last_gap_and_the_last_reset() -> None:
+    state = ArchiveState(earliest=15, backups=[(10.0, 0), (20.0, 0), (30.0, 0), (40.0, 7)])
+    assert state.first_backup(gap_time=0, history=0) == 20
+    assert state.first_backup(gap_time=25, history=0) == 30
+    assert state.first_backup(gap_time=0, history=7) == 40
+    assert state.first_backup(gap_time=45, history=7) is None
+    assert replace(state, earliest=None).first_backup(gap_time=0, history=0) is None
 
 
 def test_send_latency_buckets_are_cumulative_over_workers() -> None:
