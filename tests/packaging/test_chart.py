@@ -15,12 +15,13 @@ from support.paths import ROOT
 from support.tools import helm
 
 CHART = ROOT / "deploy" / "helm" / "kingbus"
+DASHBOARD = "kingbus-operator-dashboard"
 EVERYTHING = (
     "watchNamespaces={shop,test}", "metrics.podMonitor=true", "metrics.prometheusRule=true", "metrics.labels.release=x",
     "replicas=1", "exampleCluster.create=true", "podLabels.team=data", "podAnnotations.note=x",
     "image.pullSecrets={pull}",
     "nodeSelector.disk=ssd", "priorityClassName=high", "serviceAccount.annotations.a=b", "extraArgs={--verbose}",
-    "networkPolicy.from[0].namespaceSelector.matchLabels.team=monitoring",
+    "networkPolicy.from[0].namespaceSelector.matchLabels.team=monitoring", "dashboard.create=true",
 )  # fmt: skip
 
 
@@ -85,6 +86,25 @@ def test_clusters_use_the_operator_image() -> None:
 def test_prometheus_rule_matches_tested_operator_alerts() -> None:
     made = find(helm.template(CHART, *settings("metrics.prometheusRule=true")), "PrometheusRule", "kingbus-operator")
     assert made["spec"] == yaml.safe_load((ROOT / "deploy/monitoring/operator-rules.yaml").read_text())
+
+
+def test_dashboard_is_installed_on_request_where_the_sidecar_looks() -> None:
+    assert not [item for item in helm.template(CHART) if item["kind"] == "ConfigMap"]
+    given = settings("dashboard.namespace=monitoring", "dashboard.labels.board=db", "dashboard.annotations.folder=DB")
+    made = find(helm.template(CHART, *settings("dashboard.create=true"), *given), "ConfigMap", DASHBOARD)
+    assert json.loads(made["data"]["kingbus.json"]) == json.loads(
+        (ROOT / "deploy/monitoring/dashboard.json").read_text()
+    )
+    assert (metadata(made)["namespace"], metadata(made)["annotations"]) == ("monitoring", {"folder": "DB"})
+    assert metadata(made)["labels"]["board"] == "db"
+    assert "grafana_dashboard" not in metadata(made)["labels"]
+
+
+def test_reused_values_without_dashboard_defaults_render() -> None:
+    assert not [item for item in helm.template(CHART, *settings("dashboard=null")) if item["kind"] == "ConfigMap"]
+    absent = (f"dashboard.{key}=null" for key in ("namespace", "labels", "annotations"))
+    made = metadata(find(helm.template(CHART, *settings("dashboard.create=true", *absent)), "ConfigMap", DASHBOARD))
+    assert (made["namespace"], made["labels"]["grafana_dashboard"]) == ("kingbus-system", "1")
 
 
 def test_network_policy_admits_only_listed_peers_and_test_pod() -> None:

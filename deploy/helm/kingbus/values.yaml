@@ -90,6 +90,16 @@ metrics:
   # sets its own in spec.monitoring.labels.
   labels: {}
 
+# The Grafana dashboard, as a ConfigMap that Grafana's sidecar loads. One dashboard shows all clusters.
+dashboard:
+  create: false
+  # A namespace that the sidecar watches. Default: the release's.
+  namespace: ""
+  # The labels by which the sidecar finds it. Default: {grafana_dashboard: "1"}.
+  labels: {}
+  # For example, {grafana_folder: Databases}.
+  annotations: {}
+
 # Additional environment variables and arguments for the operator.
 extraEnv: []
 extraArgs: []

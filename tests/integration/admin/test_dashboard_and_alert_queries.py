@@ -7,21 +7,34 @@ metric or mismatched labels still return nothing.
 from __future__ import annotations
 
 import json
+import math
 import re
+import subprocess
+import time
+from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 import yaml
+from prometheus_client import start_http_server
+from support.failover.healing import wait_rejoin, with_table
+from support.failover.rejoining import CHANGE, TABLE, crash, roles
+from support.failover.testbed import MARIADB, FailoverEnv
 from support.paths import ROOT
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.repeating import repeating
 from support.servers.semi_sync import OPTIONS
 from support.tools import prometheus
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
+from kingbus_node.demo.dba import Dba, backup_arguments
 from kingbus_node.demo.waiting import wait_until
+from kingbus_operator.shell.metrics import Metrics as OperatorMetrics
 
 MONITORING = ROOT / "deploy" / "monitoring"
 SETTINGS = {"raft": {"election_timeout": "4s"}}  # no spurious election on a busy machine
@@ -58,8 +71,17 @@ def panels() -> list[tuple[str, str]]:
     return found
 
 
-def alerts() -> list[tuple[str, str]]:
-    document = yaml.safe_load((MONITORING / "rules.yaml").read_text())
+def filled(expression: str) -> str:
+    """Replace Grafana's variables."""
+    return expression.replace("$namespace", ".*").replace("$cluster", "orders").replace("$__rate_interval", "30s")
+
+
+def metrics_of(expression: str) -> set[str]:
+    return set(re.findall(r"\b(kingbus_\w+|up)\b", expression))
+
+
+def alerts(file: str = "rules.yaml") -> list[tuple[str, str]]:
+    document = yaml.safe_load((MONITORING / file).read_text())
     return [(rule["alert"], rule["expr"]) for group in document["groups"] for rule in group["rules"]]
 
 
@@ -86,11 +108,88 @@ class MonitoredCluster:
         wait_until(lambda: found() == wanted, 90, what, interval=0.2, found=lambda: str(found()))
 
 
+def certificate(directory: Path) -> dict[str, str]:
+    """Return the nodes' `serve.tls`, without which they report no certificate's expiry."""
+    create_certificates(directory, ["127.0.0.1"])
+    return {"cert": str(directory / "127.0.0.1" / CERTIFICATE), "key": str(directory / "127.0.0.1" / KEY)}
+
+
+def test_every_panel_shows_data_after_a_failover_and_a_backup(pool: Pool, tmp_path: Path) -> None:
+    """A node is missing after a scrape times out, so wait for the next. Quantiles need ongoing load."""
+    (bucket := tmp_path / "bucket").mkdir()
+    archive, serve = {"url": f"file://{bucket}", "interval": "200ms"}, {"tls": certificate(tmp_path / "certificates")}
+    with ExitStack() as stack:
+        stage = FailoverEnv.start(pool, MARIADB, tmp_path / "stage", rejoin="rewind", archive=archive, serve=serve)
+        stack.callback(stage.close)
+        operator, _ = start_http_server(0, "127.0.0.1", OperatorMetrics().registry)
+        stack.callback(operator.server_close)
+        stack.callback(operator.shutdown)
+        ports = {"orders": [node.admin_port for node in stage.cluster.nodes], "operator": [operator.server_port]}
+        jobs = [
+            {"job_name": name, "static_configs": [{"targets": [f"127.0.0.1:{port}" for port in own]}]}
+            for name, own in ports.items()
+        ]
+        running = stack.enter_context(prometheus.running(tmp_path, {"scrape_configs": jobs}))
+
+        def shown(query: str) -> list[float]:
+            """Wait until the query gives numbers, none of which is NaN."""
+
+            def numbers() -> list[float] | None:
+                found = [sample.value for sample in running.query(filled(query))]
+                return None if any(map(math.isnan, found)) else found
+
+            return wait_until(numbers, 60, f"numbers for {query}", found=lambda: str(running.query(filled(query))))
+
+        def wait_panel(title: str, condition: str) -> None:
+            shown(f"({dict(panels())[title]}) {condition}")
+
+        old, new = roles(with_table(stage))
+        dba = Dba(tmp_path / "dba", old.binaries, archive)
+
+        def run(*arguments: str) -> str:
+            with dba.start(arguments, subprocess.PIPE, subprocess.PIPE) as process:
+                output, errors = process.communicate()
+            assert process.returncode == 0, output + errors
+            return output
+
+        first = json.loads(run(*backup_arguments(old), "-o", "json"))["started"]
+        wait_panel("Protected", "== 1")
+        failed = time.time()
+        crash(stage, old, CHANGE)
+        wait_panel("Protected", "== 0")
+        wait_panel("Servers down", "== 1")
+        old.start()
+        wait_rejoin(stage, old, "rewound")
+        second = json.loads(run(*backup_arguments(new), "-o", "json"))["started"]
+        wait_panel("Restore up to", f"> {1000 * second}")
+        spare = f"127.0.0.1:{pool.server(MARIADB).port}"
+        run("backup", "verify", "--config", "kingbus.yaml", "--defaults-file", "my.cnf", "--into", spare)
+
+        with repeating(lambda: new.sql(f"UPDATE {TABLE} SET count = count + 1 WHERE id = 1"), 0.05):
+            for _, expression in panels():
+                for query in (expression, *metrics_of(expression)):  # `or` could hide a wrong name
+                    shown(query)
+            for name, expression in alerts():
+                if name != "KingbusBackupMissing":  # it looks back two days
+                    shown(values(expression))
+            wait_panel("Commits", "== 0")
+            wait_panel("Protected", "== 1")
+            wait_panel("Last failover", f"< time() - {int(failed) - 1}")
+            wait_panel("Newest backup", f"< time() - {second - 0.01}")
+            assert shown(dict(panels())["Restore from"]) == [pytest.approx(1000 * first, abs=1)]
+            assert shown('kingbus_managed_servers_rejoins{state="rewound"}') == [1]
+            with closing(new.connect()) as locker:
+                locker.query("FLUSH TABLES WITH READ LOCK")
+                wait_panel("Commits", "> 0")
+
+        new.kill()
+        commits = filled(dict(panels())["Commits"])
+        wait_until(lambda: not running.query(commits), 60, "the commits of a dead source to be unknown")
+
+
 @pytest.fixture(scope="module")
 def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredCluster]:
-    directory = tmp_path_factory.mktemp("certificates")
-    create_certificates(directory, ["127.0.0.1"])
-    shown = {"cert": str(directory / "127.0.0.1" / CERTIFICATE), "key": str(directory / "127.0.0.1" / KEY)}
+    shown = certificate(tmp_path_factory.mktemp("certificates"))
     chain = ClusterChain.start(
         module_pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL], settings={**SETTINGS, "serve": {"tls": shown}}
     )
@@ -108,22 +207,6 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
         before = running.query(count)[0].value
         wait_until(lambda: running.query(count)[0].value >= before + 4, 90, "more scrapes", interval=0.2)
         yield watched
-
-
-def test_every_panel_shows_data(watched: MonitoredCluster) -> None:
-    """A node is missing after a scrape times out, so wait for the next. Quantiles need ongoing load."""
-    with watched.chain.workload.in_background():
-        for title, expression in panels():
-            filled = expression.replace("$namespace", ".*").replace("$cluster", "orders")
-            filled = filled.replace("$__rate_interval", "30s")
-            assert "$" not in filled, title
-
-            def shown(query: str = filled) -> bool:
-                found = watched.prometheus.query(query)
-                return bool(found) and all(sample.value == sample.value for sample in found)
-
-            what = f"{title}: numbers for {filled}"
-            wait_until(shown, 90, what, found=lambda query=filled: str(watched.prometheus.query(query)))  # type: ignore[misc]
 
 
 def test_every_alert_expression_finds_its_series(watched: MonitoredCluster) -> None:
@@ -164,6 +247,10 @@ def test_dashboard_variables_find_the_cluster(watched: MonitoredCluster) -> None
 
 def test_dashboard_shows_correct_values(watched: MonitoredCluster) -> None:
     wanted: dict[str, list[float] | list[str]] = {
+        "Commits": [0.0],
+        "Protected": [],
+        "Restore up to": [],
+        "Archive": [],
         "Quorum": [1.0],
         "Source": ["connected"],
         "Nodes up": [3.0],
@@ -177,8 +264,7 @@ def test_dashboard_shows_correct_values(watched: MonitoredCluster) -> None:
         found: dict[str, list[float] | list[str]] = {}
         for title, expression in panels():
             if title in wanted:
-                filled = expression.replace("$namespace", ".*").replace("$cluster", "orders")
-                samples = watched.prometheus.query(filled)
+                samples = watched.prometheus.query(filled(expression))
                 label = value_labels.get(title)
                 if label is None:
                     found[title] = sorted(one.value for one in samples)
@@ -221,6 +307,20 @@ def test_lost_quorum_raises_alert(watched: MonitoredCluster) -> None:
         watched.wait_values('ALERTS{alertname="KingbusNoLeader", job="orders"}', 1)
     finally:
         watched.chain.cluster.start()
+
+
+def test_every_alert_has_panels_that_name_it_and_show_its_metrics() -> None:
+    shown = defaultdict(set)
+    for panel in dashboard()["panels"]:
+        for name in re.findall(r"Kingbus[A-Z]\w+", panel.get("description", "")):
+            shown[name].update(*(metrics_of(target["expr"]) for target in panel["targets"]))
+    used = {name: metrics_of(expression) for name, expression in (*alerts(), *alerts("operator-rules.yaml"))}
+    assert shown.keys() == used.keys()
+    assert {name: missing for name in used if (missing := used[name] - shown[name])} == {}
+
+
+def test_no_panel_invents_a_value_for_a_missing_series() -> None:
+    assert [title for title, expression in panels() if re.search(r"\b(vector|absent\w*)\(", expression)] == []
 
 
 def test_dashboard_has_valid_ids_layout_and_descriptions() -> None:

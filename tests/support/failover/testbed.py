@@ -90,10 +90,11 @@ class FailoverEnv:
         rejoin="",
         archive=None,
         failover=None,
+        serve=None,
         launch=Server.start,
     ) -> FailoverEnv:
-        """Start everything and wait until the source is protected. `rejoin`, `archive` and `failover` are the nodes'
-        settings. `launch` starts a server.
+        """Start everything and wait until the source is protected. `rejoin`, `archive`, `failover` and `serve` are the
+        nodes' settings. `launch` starts a server.
         """
         options = {**START_FENCED[RELEASES[release].flavor], **(options or {})}
         databases = [launch(pool.new_server(release, options)) for _ in range(servers)]
@@ -104,7 +105,8 @@ class FailoverEnv:
         settings["failover"] |= failover or {}
         if rejoin:
             settings["failover"]["rejoin"] = rejoin
-        cluster = pool.cluster(proxied, nodes, {"source": settings, **({"archive": archive} if archive else {})})
+        sections = {"source": settings, "archive": archive, "serve": serve}
+        cluster = pool.cluster(proxied, nodes, {name: section for name, section in sections.items() if section})
         forwarders = Forwarder(lambda: stage.ready_node()), Forwarder(lambda: stage.primary())
         dba = Dba(directory / "dba", databases[0].binaries)
         stage = cls(directory, databases, proxies, cluster, *forwarders, settings, dba)
