@@ -754,8 +754,8 @@ spec:
                 - rule: '!has(self.users) || size(self.users.filter(u, has(u.queryAs))) <= 10'
                   message: 'at most 10 of access.users may have queryAs: let several tools share a user'
                   fieldPath: .users
-                - rule: '!has(self.users) || !has(self.usersSecretRef) || self.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name
-                    != self.usersSecretRef.name || (has(u.queryAs.passwordSecretRef.key) && u.queryAs.passwordSecretRef.key.matches(''^[.][^.]'')))'
+                - rule: '!has(self.users) || !has(self.usersSecretRef) || self.users.all(u, !has(u.queryAs) || (has(u.queryAs.passwordSecretRef.key)
+                    && u.queryAs.passwordSecretRef.key.matches(''^[.][^.]'')) || u.queryAs.passwordSecretRef.name != self.usersSecretRef.name)'
                   message: 'queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user, unless
                     its key begins with a dot: choose such a key, or put the password in a Secret of its own'
                   fieldPath: .users

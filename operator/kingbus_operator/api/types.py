@@ -688,8 +688,9 @@ class Access(Model):
         ),
         Rule(
             "!has(self.users) || !has(self.usersSecretRef) || "
-            "self.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name != self.usersSecretRef.name || "
-            "(has(u.queryAs.passwordSecretRef.key) && u.queryAs.passwordSecretRef.key.matches('^[.][^.]')))",
+            "self.users.all(u, !has(u.queryAs) || "
+            "(has(u.queryAs.passwordSecretRef.key) && u.queryAs.passwordSecretRef.key.matches('^[.][^.]')) || "
+            "u.queryAs.passwordSecretRef.name != self.usersSecretRef.name)",
             "queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user, unless its key "
             "begins with a dot: choose such a key, or put the password in a Secret of its own",
             "users",

@@ -28,6 +28,11 @@ def cdc(account="cdc-at-source", secret_name="orders-cdc", name="cdc"):
     return {"name": name, "queryAs": {"user": account, "passwordSecretRef": {"name": secret_name}}}
 
 
+def in_users_secret():
+    reference = {"name": "orders-replicas", "key": ".cdc.query.password"}
+    return {"name": "cdc", "queryAs": {"user": "cdc-at-source", "passwordSecretRef": reference}}
+
+
 def with_users(*users, **changes):
     return inputs(access={"usersSecretRef": {"name": "orders-replicas"}, "users": list(users)}, **changes)
 
@@ -53,6 +58,7 @@ def test_a_source_password_does_not_become_a_user(tmp_path):
     ("before", "after", "restarts"),
     [
         ([READER], [READER, cdc()], True),
+        ([READER], [READER, in_users_secret()], False),
         ([cdc()], [cdc(secret_name="other")], True),
         ([cdc()], [cdc(account="other")], False),
         ([cdc()], [READER, cdc()], False),
