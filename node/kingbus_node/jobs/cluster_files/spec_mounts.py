@@ -21,7 +21,8 @@ _LIST: Final = f"{USERS_DIRECTORY}/{USERS}"
 _REPORT: Final = f"""
 import hashlib, json, os, pathlib
 os.chdir("/etc/kingbus")
-paths = [path for one in ("source*/password", "users/*", "users/.query-as/*") for path in pathlib.Path().glob(one)]
+patterns = "source/password", "source-admin/password", "users/*", "users/.query-as/*"
+paths = [path for pattern in patterns for path in pathlib.Path().glob(pattern)]
 files = {{str(path): path.read_bytes() for path in paths if path.is_file()}}
 digests = {{name: hashlib.sha256(content).hexdigest() for name, content in files.items()}}
 print(json.dumps([digests, files.get("{_LIST}", b"").decode(errors="replace")]))

@@ -155,8 +155,8 @@ class SpecRollout:
                 f"Copy {fields[name]} from `kubectl get blc {self._name} -o yaml` into your manifest. Kubernetes "
                 "refuses one that would undo this change."
             )
-        for name in self._secrets.changed:
-            self._observer.note_once(f"Take Secret {name} out of your manifests. Kubernetes refuses its old values.")
+        if names := ", ".join(sorted(self._secrets.changed)):
+            self._observer.note_once(f"Kubernetes now refuses a manifest with the old values of Secret {names}.")
 
     def _await_pods(self) -> None:
         self._observer.step("Wait until the pods have the change")
