@@ -114,3 +114,13 @@ def replace_first_source(shell: KubeShell, directory: Path, servers) -> None:
     shell.run("kubectl apply -f cluster/kubernetes")
     assert "would undo" in shell.run("! kubectl apply -f outdated 2>&1")
     assert spec() == after
+
+    shell.run("cp -r cluster/kubernetes with-failover")
+    with SpecRollout(kubectl, "orders", lambda: None).open(directory / "cluster", client, Observer()) as rollout:
+        rollout.files.change_source(lambda section: section.update(failover={"mode": "off"}, semi_sync=False))
+        rollout.apply()
+    off = spec()
+    assert (off["failover"]["mode"], off["failover"]["keepService"], off["semiSync"]) == ("Off", True, False)
+    shell.run("kubectl apply -f cluster/kubernetes")
+    assert "would undo `kubectl kingbus failover off`" in shell.run("! kubectl apply -f with-failover 2>&1")
+    assert spec() == off

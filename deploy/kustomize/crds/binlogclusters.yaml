@@ -422,6 +422,10 @@ spec:
                         - Clean
                         - Rewind
                         default: Manual
+                      keepService:
+                        description: 'With mode Off: the Service <name>-source goes on leading to the source, which the leader
+                          polls but does not change. Set by `kubectl kingbus failover off`, so that no pod restarts.'
+                        type: boolean
                       adminSecretRef:
                         description: 'Secret with the keys username and password of the admin account, which fences and promotes
                           servers. Default: credentialsSecretRef.'
@@ -463,6 +467,10 @@ spec:
                     - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
                       message: source.failover.stalledAfter must be at least 5s
                       fieldPath: .stalledAfter
+                    - rule: self.mode == 'Off' || !has(self.keepService) || !self.keepService
+                      message: 'this would undo `kubectl kingbus failover off`: copy spec.source from `kubectl get blc -o
+                        yaml`. To turn failover on again, run `kubectl kingbus candidates add`'
+                      fieldPath: .mode
                     default:
                       mode: 'Off'
                       candidates: []

@@ -25,6 +25,7 @@ _MODULES: Final = {
     "certs": "certs",
     "completion": "completion",
     "config": "config",
+    "failover": "failover",
     "gtid": "gtid",
     "init": "cluster",
     "leader": "cluster",

@@ -29,6 +29,7 @@ kingbus completion bash
 kingbus config apply --dry-run
 kingbus config check --config /etc/kingbus/kingbus.yaml
 kingbus demo --flavor mariadb
+kingbus failover off --dry-run
 kingbus gtid contains "$(kingbus gtid executed)" 3e11fa47-71ca-11e1-9e33-c80aa9429562:1-9104
 kingbus gtid executed
 kingbus gtid purged

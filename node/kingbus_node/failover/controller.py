@@ -125,7 +125,9 @@ class FailoverController:
         return Outlook(self._protection(seen), server_health(seen), next_failover(seen, self._automatic.refusal))
 
     def _protection(self, seen: Observation) -> Protection:
-        return protection(seen, self._errors) if self.topology.is_polled else Protection("off")
+        # Without failover, a lone source is polled only so that applications are routed to it.
+        is_reported = seen.is_managed or (self.topology.is_polled and len(seen.config.source.servers) > 1)
+        return protection(seen, self._errors) if is_reported else Protection("off")
 
     def promote(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""

@@ -329,6 +329,12 @@ class Failover(Model):
             "source.failover.stalledAfter must be at least 5s",
             "stalledAfter",
         ),
+        Rule(
+            "self.mode == 'Off' || !has(self.keepService) || !self.keepService",
+            "this would undo `kubectl kingbus failover off`: copy spec.source from `kubectl get blc -o yaml`. To turn "
+            "failover on again, run `kubectl kingbus candidates add`",
+            "mode",
+        ),
     )
 
     mode: FailoverMode = Field(
@@ -362,6 +368,11 @@ class Failover(Model):
         description="Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has no errant "
         "transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin rewind`. Images of "
         "earlier releases accept only Manual.",
+    )
+    keep_service: bool | None = Field(
+        default=None,
+        description="With mode Off: the Service <name>-source goes on leading to the source, which the leader polls "
+        "but does not change. Set by `kubectl kingbus failover off`, so that no pod restarts.",
     )
     admin_secret_ref: AccountRef | None = Field(
         default=None,
@@ -491,6 +502,11 @@ class Source(Model):
     def has_failover(self) -> bool:
         """Return whether failover is enabled, so that the cluster decides which server is the source."""
         return self.failover.mode is not FailoverMode.OFF
+
+    @property
+    def is_routed(self) -> bool:
+        """Return whether the leader polls the source, and points the source's Service at it."""
+        return self.has_failover or bool(self.failover.keep_service)
 
     @property
     def trusts_by_address(self) -> bool:

@@ -19,7 +19,7 @@ def node_accounts(inputs: Inputs) -> dict[str, AccountRef]:
     """Return the accounts that nodes use, by the name of their volume."""
     source = inputs.cluster.spec.source
     accounts = {"source": source.credentials_secret_ref}
-    if source.has_failover and source.failover.admin_secret_ref is not None:
+    if source.is_routed and source.failover.admin_secret_ref is not None:
         accounts["source-admin"] = source.failover.admin_secret_ref
     return accounts
 

@@ -71,7 +71,7 @@ def _labels(inputs: Inputs) -> dict[str, str]:
 def _server(inputs: Inputs, backups: Backups) -> str:
     """Return the server to dump. With failover, only the source's Service knows the current source."""
     source = inputs.cluster.spec.source
-    if backups.from_ is None and source.has_failover:
+    if backups.from_ is None and source.is_routed:
         return f"{inputs.names.source}:{MYSQL_PORT}"
     return address(backups.from_ or source.endpoints[0])
 

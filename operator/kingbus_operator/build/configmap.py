@@ -200,7 +200,7 @@ def _source(inputs: Inputs) -> Json:
     source = inputs.cluster.spec.source
     start = source.start
     failover: Json = {}
-    if source.has_failover:  # older nodes reject the key
+    if source.is_routed:  # older nodes reject the key
         failover = {
             "mode": source.failover.mode.lower(),
             "candidates": [address(endpoint) for endpoint in source.failover.candidates],
@@ -210,8 +210,9 @@ def _source(inputs: Inputs) -> Json:
             failover["stalled_after"] = source.failover.stalled_after
         if source.failover.rejoin is not Rejoin.MANUAL:  # older nodes reject the key
             failover["rejoin"] = source.failover.rejoin.lower()
-        if source.failover.admin_secret_ref is not None:
-            directory = f"{CONFIG_DIR}/source-admin"
+        has_admin = source.failover.admin_secret_ref is not None
+        if has_admin or not source.has_failover:  # without failover, a node polls only if it is given an account
+            directory = f"{CONFIG_DIR}/{'source-admin' if has_admin else 'source'}"
             failover |= {"admin_user_file": f"{directory}/username", "admin_password_file": f"{directory}/password"}
     key_file = public_key_file(inputs, "source")
     return {

@@ -22,7 +22,7 @@ def role(inputs: Inputs) -> Json:
         "verbs": ["get", "patch"],
     }
     rules = [rule]
-    if inputs.cluster.spec.source.has_failover:
+    if inputs.cluster.spec.source.is_routed:
         names = [inputs.names.source]
         slice_rule: Json = {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "resourceNames": names}
         rules.append(slice_rule | {"verbs": ["get", "patch"]})

@@ -40,7 +40,7 @@ def replicas_service(inputs: Inputs) -> Json:
 
 def source_service(inputs: Inputs) -> list[Json]:
     """Build the Service and EndpointSlice ``<name>-source``. The leader fills in the current source's address."""
-    if not inputs.cluster.spec.source.has_failover:
+    if not inputs.cluster.spec.source.is_routed:
         return []
     name = inputs.names.source
     port: Json = {"name": "mysql", "port": MYSQL_PORT, "protocol": "TCP"}

@@ -137,7 +137,7 @@ def _template_parts(inputs: Inputs) -> tuple[dict[str, str], dict[str, str], Jso
 def _without_reloaded(inputs: Inputs) -> Inputs:
     """Blank the settings that nodes reload. Turning failover on, and its Secret, change the pod itself."""
     spec = inputs.cluster.spec
-    mode = FailoverMode.MANUAL if spec.source.has_failover else FailoverMode.OFF
+    mode = FailoverMode.MANUAL if spec.source.is_routed else FailoverMode.OFF
     failover = Failover(mode=mode, admin_secret_ref=spec.source.failover.admin_secret_ref)
     source = spec.source.model_copy(update={"endpoints": [], "public_keys": [], "failover": failover})
     return replace(inputs, cluster=replace(inputs.cluster, spec=spec.model_copy(update={"source": source})))
@@ -277,8 +277,8 @@ def _environment(inputs: Inputs) -> list[Json]:
     def field(path: str) -> Json:
         return {"valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}}
 
-    has_failover = inputs.cluster.spec.source.has_failover
-    source_env: list[Json] = [{"name": "KINGBUS_SOURCE_SERVICE", "value": names.source}] if has_failover else []
+    is_routed = inputs.cluster.spec.source.is_routed
+    source_env: list[Json] = [{"name": "KINGBUS_SOURCE_SERVICE", "value": names.source}] if is_routed else []
     cluster_env: list[Json] = [{"name": CLUSTER_VARIABLE, "value": inputs.cluster_id}] if inputs.cluster_id else []
     return [
         {"name": "POD_NAME", **field("metadata.name")},

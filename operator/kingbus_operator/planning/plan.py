@@ -430,7 +430,7 @@ def _update_source(
         yield SetSource(changes)
     source = desired.cluster.spec.source
     wanted, present = tuple(map(address, source.endpoints)), view.node.source.configured
-    if source.has_failover and set(present) <= {*wanted, *map(address, source.failover.candidates)}:
+    if source.is_routed and set(present) <= {*wanted, *map(address, source.failover.candidates)}:
         return  # with failover, the cluster decides which of them is the source
     # A leader trusts some servers only once its own file names them, which takes seconds if it reloads the file.
     if present != wanted and not (source.trusts_by_address and leader in reloading_pods(observed, statefulset)):

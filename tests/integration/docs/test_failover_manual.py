@@ -15,7 +15,7 @@ import pytest
 import yaml
 from support import outputs
 from support.servers.adding_replicas import supervised
-from support.servers.documents import blocks, statements
+from support.servers.documents import blocks
 from support.servers.reader import Reader
 from support.servers.shell import Shell
 from support.servers.stock import StockServer, option_lines
@@ -200,17 +200,19 @@ def retire(site: Site) -> None:
 def turn_failover_off(site: Site) -> None:
     page, source = "docs/tasks/turn-failover-off.md", site.servers["db1"]
     file = site.shell.directory / "cluster/kingbus.yaml"
-    document = yaml.safe_load(file.read_text())
+    original = file.read_text()
+    document = yaml.safe_load(original)
     del document["source"]["failover"]
     former = {"endpoints": [f"127.0.0.1:{site.servers['db2'].port}"]}
     file.write_text(yaml.safe_dump(document | {"source": document["source"] | former}))
     assert f"Set source.endpoints to [127.0.0.1:{source.port}]" in site.type("! kingbus config apply")
-    file.write_text(yaml.safe_dump(document))
-    site.follow(page, "## 1. Update the nodes")
-    site.words["db1-3306"] = f"127.0.0.1-{source.port}"
-    site.follow(page, "## 2. Restore the servers' settings")
-    source.sql(*statements(page, "## 2. Restore the servers' settings")[0])
-    site.follow(page, "## 3. Turn semi-sync off in the cluster")
+    file.write_text(original)
+    (command,) = blocks(page, "## Run it")
+    output = site.type(f"{command.strip()} || [ $? = 3 ]")
+    assert ("my.cnf" if source.flavor is Flavor.MARIADB else "Failover is off, and") in output
+    assert "failover" not in yaml.safe_load(file.read_text())["source"]
+    assert not list(file.parent.glob(f"failover-off-*-{source.port}.sql"))
+    assert "off already" in site.type(command)
     site.watch(page, CHECK, until="^Healthy")
     site.shell.end()
     insert(source, 4)  # it would hang if the source still waited for the cluster

@@ -11,7 +11,6 @@ import pymysql
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, has_waiting_commit, supervised
 from support.paths import ROOT
-from support.servers.documents import statements
 from support.servers.shell import Shell
 from support.servers.stock import StockServer, option_lines
 
@@ -163,7 +162,7 @@ def test_global_variables_survive_failover_and_turning_it_off(site: Site):
         (script,) = site.shell.directory.glob(f"cluster/failover-off-*-{server.port}.sql")
         server.sql(*script.read_text().split(";\n")[:-1])
     if not is_mariadb:
-        new.sql(*statements("docs/tasks/turn-failover-off.md", "## 2. Restore the servers' settings")[0])
+        new.sql("RESET PERSIST IF EXISTS super_read_only")
     assert site.changed(new) == set()
     assert site.changed(old) <= OF_A_REPLICA
     new.sql("UPDATE shop.ticks SET n = 0")

@@ -192,6 +192,18 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
     assert "that the cluster lacks" in failing(reader, "kingbus candidates add db2:3306 --replace --yes", 1)
     assert (db2.value("SELECT MAX(a) FROM shop.t"), len(source_settings(reader).servers)) == (10**9, 2)
 
+    reader.type("rm cluster/failover-off-*.sql")  # as on another machine
+    db1.stop()
+    with writing(db3):
+        assert "when it is back" in failing(reader, "kingbus failover off --yes", 3)
+    assert db3.value("SELECT @@rpl_semi_sync_source_enabled") == 0
+    db1.start()
+    assert "Failover is off, and" in reader.type("kingbus failover off")
+    fences = "SELECT VARIABLE_NAME FROM performance_schema.persisted_variables WHERE VARIABLE_NAME RLIKE 'offl|only'"
+    assert (db3.sql(fences), db1.sql("SELECT @@offline_mode, @@super_read_only")) == ([], [(0, 1)])
+    assert ("offline_mode",) not in db1.sql(fences)
+    assert (source_settings(reader).semi_sync, len(source_settings(reader).servers)) == (False, 1)
+
 
 @pytest.mark.timeout(900)
 @pytest.mark.long

@@ -48,6 +48,7 @@ def changed(after, before=None, *, reloads=True):
         (source(revision=1), False, 0),
         (source(adminSecretRef={"name": "admin"}), True, 3),
         (source(mode="Off"), True, 3),
+        (source(mode="Off", keepService=True, candidates=[], others={"semiSync": False}), True, 0),
         (ADDED | {"acknowledge": "Always"}, True, 3),
     ],
 )

@@ -148,7 +148,11 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
 
 
 def _set_modes(failover: Document, settings: SourceSettings) -> None:
-    failover["mode"] = settings.failover.mode.capitalize()
+    was_on, failover["mode"] = failover.get("mode", "Off") != "Off", settings.failover.mode.capitalize()
+    if failover["mode"] == "Off":
+        failover |= {"keepService": True} if was_on else {}  # applications may write through it
+        return
+    failover.pop("keepService", None)
     if settings.failover.rejoin != "manual" or "rejoin" in failover:  # the CRD of an earlier release lacks it
         failover["rejoin"] = settings.failover.rejoin.capitalize()
 
@@ -207,10 +211,13 @@ def files_of(
 
     user, password = account(source["credentialsSecretRef"], "source.user", SOURCE_PASSWORD)
     settings: Document = {"user_file": user, "password_file": password, "server_id": server_ids[0]}
-    settings |= {"get_public_key": source.get("getPublicKey", False)}
+    settings |= {"get_public_key": source.get("getPublicKey", False), "semi_sync": source.get("semiSync", True)}
     _set_servers(settings, source)
     reference = source["failover"].get("adminSecretRef")
-    if source["failover"]["mode"] == "Off":  # turning failover on names these files, and may have begun to
+    if source["failover"]["mode"] == "Off" and not (reference and source["failover"].get("keepService")):
+        if settings["failover"]["rejoin"] == "manual":  # the CRD's default must not replace that of `candidates add`
+            del settings["failover"]["rejoin"]
+        # Turning failover on names these files, and may have begun to.
         account(reference or _admin_reference(cluster["metadata"]["name"]), *_ADMIN_FILES.values(), is_used=False)
     elif reference:
         settings["failover"] |= zip(_ADMIN_FILES, account(reference, *_ADMIN_FILES.values()), strict=True)
@@ -241,10 +248,10 @@ def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecr
     endpoints, candidates = _endpoints(settings.endpoints), _endpoints(settings.failover.candidates)
     if (endpoints, candidates) != (source["endpoints"], failover.get("candidates", [])):
         changed["endpoints"], failover["candidates"] = endpoints, candidates
-    if settings.failover.mode != "off" and source["failover"]["mode"] == "Off":
-        changed["semiSync"] = True
-        if settings.failover.admin_user_file is not None:
-            failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
+    if settings.semi_sync != source.get("semiSync", True):
+        changed["semiSync"] = settings.semi_sync
+    if settings.failover.mode != "off" and source["failover"]["mode"] == "Off" and settings.failover.admin_user_file:
+        failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
     keys = (settings.public_key_file and files.read(settings.public_key_file)) or b""
     if _new_keys(keys, _trusted_keys(source, read_secret)):
         listed = source.get("publicKeys", [])  # as they are written: the API server compares the text
@@ -300,8 +307,8 @@ def _copy_source(source: Document, own: Document, running: ClusterFiles, local: 
     failover, copied = own.setdefault("failover", {}), ("candidates", "revision", "adminSecretRef")
     failover |= {key: value for key, value in source["failover"].items() if key in copied}
     _set_modes(failover, running.config.source)
-    if source["failover"]["mode"] != "Off" and own.get("semiSync") is False:
-        del own["semiSync"]
+    if source.get("semiSync", True) != own.get("semiSync", True):
+        own["semiSync"] = source.get("semiSync", True)
 
     def edit(settings: Document) -> None:
         _set_servers(settings, source)  # `prepare` would add a retired server again

@@ -49,7 +49,8 @@ def retire_candidate(context: JobContext, request: RetireCandidateRequest) -> Re
 def _retire(context: JobContext, server: Address, deployment: Deployment) -> RetireCandidateResult:
     client, observer, files = context.client, context.observer, deployment.files
     settings, login = files.config.source, context.login
-    if settings.failover.mode == "off":
+    is_on = settings.failover.mode != "off"
+    if not is_on and server not in settings.failover.candidates:  # `failover off` leaves a server that is away listed
         raise OperationError("the cluster has no failover, and so no candidates. For a replica, see `replicas forget`")
     polled = _check_role(client, server)
     is_listed = server in settings.servers or polled is not None
@@ -86,10 +87,10 @@ def _retire(context: JobContext, server: Address, deployment: Deployment) -> Ret
             for note in retired_server.describe_leftovers(server, session, users, files.directory):
                 observer.note(note)
     others = [one for one in files.config.source.servers if one != cluster.view.source]
-    if not others:
+    if is_on and not others:
         observer.note(
             f"Warning: no candidate is left, so {cluster.view.source} is not protected, and its commits still wait for "
-            "the cluster. Run `kingbus candidates add`, or see docs/tasks/turn-failover-off.md."
+            "the cluster. Run `kingbus candidates add`, or `kingbus failover off`."
         )
     return RetireCandidateResult(is_listed, is_replica, others)
 

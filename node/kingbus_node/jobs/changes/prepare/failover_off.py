@@ -7,16 +7,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 from kingbus_node.dbserver.dba.settings import literal
-from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
+from kingbus_node.dbserver.facts.variables import read_persisted, read_variables
 from kingbus_node.dbserver.init_connect import UNFENCED_SQL
+from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
 
 _TUNED: Final = ("innodb_flush_log_at_trx_commit", "sync_binlog", "slave_net_timeout")
 """Settings that `prepare` changes only for failover. The binlog, GTIDs and server_id stay: replicas rely on them."""
+_ENDLESS: Final = 2**32 - 1  # milliseconds; MariaDB's maximum is higher
 _IS_WRITABLE: Final = "CONCAT(@@GLOBAL.read_only) IN ('0', 'OFF')"  # a number, or a word since MariaDB 12.0
 
 
@@ -28,6 +32,22 @@ def script(server: ServerPlan) -> bytes:
     """Return the script for a server whose settings are planned, but not changed yet. Raises ServerError."""
     header = f"-- The settings of {server.address} before failover. See docs/tasks/turn-failover-off.md.\n"
     return (header + "".join(f"{statement};\n" for statement in _statements(server))).encode()
+
+
+def read_statements(path: Path) -> list[str]:
+    """Return the statements of a `script`. Raises OSError."""
+    lines = (line.strip() for line in path.read_text().splitlines())
+    return [line.removesuffix(";") for line in lines if line and not line.startswith("--")]
+
+
+def default_statements(server: Queries) -> list[str]:
+    """Return what stands in for a lost script: semi-sync gets its defaults, if it has the nodes' endless timeout.
+    Raises ServerError.
+    """
+    if read_semi_sync(server).timeout < _ENDLESS:
+        return []
+    *options, enabled = map(read_variables(server).own_name, server.dialect.semi_sync_settings)
+    return [f"SET GLOBAL {enabled} = OFF", *(f"SET GLOBAL {name} = DEFAULT" for name in options)]
 
 
 def _statements(server: ServerPlan) -> Iterator[str]:
