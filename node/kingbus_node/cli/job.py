@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from kingbus_node.jobs.cluster_files.location import ClusterDirectory
     from kingbus_node.jobs.context import JobContext
 
+DRY_RUN_END: Final = "-- This was a dry run: nothing was changed."
 LOCATION: Final[ContextVar[Callable[[Path, Path | None], ClusterDirectory]]] = ContextVar("location")
 """Returns the cluster that --to and --config name, if that is no directory. ``kubectl kingbus`` sets it."""
 ADAPT: Final[ContextVar[Callable[[JobContext], JobContext]]] = ContextVar("adapt", default=lambda context: context)
@@ -88,7 +89,7 @@ class JobOptions:
         except (OperationError, AdminError, ConfigError, StoreError, OSError) as error:
             raise click.ClickException(printable(str(error), lines=True)) from error
         if observer.prints_script:
-            click.echo("-- This was a dry run: nothing was changed.")
+            click.echo(DRY_RUN_END)
 
 
 def with_job(command: Callable[..., None]) -> Callable[..., None]:

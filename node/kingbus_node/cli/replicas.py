@@ -66,6 +66,7 @@ def replicas() -> None:
 @defaults_file_option
 @fill_options
 @click.option("--dry-run", is_flag=True, help="Check everything and print the SQL, but change nothing.")
+@click.option("--only-check", is_flag=True, hidden=True)  # for `kubectl kingbus candidates add`, with --dry-run
 @output_option
 @with_client
 @with_job
@@ -77,6 +78,7 @@ def add(
     password_file: Path | None,
     node_ca: str,
     fill: FillOptions,
+    only_check: bool,
 ) -> None:
     """Fill an empty server, and make it a read-only replica of the cluster.
 
@@ -95,8 +97,8 @@ def add(
                 f"{job.directory} has no cluster's files. Name their directory with --to, or give --user and "
                 "--password-file"
             )
-        report = add_replica(context, AddReplicaRequest(server, fill, user, password_file, node_ca)).report
-    if job.dry_run:
+        report = add_replica(context, AddReplicaRequest(server, fill, user, password_file, node_ca, only_check)).report
+    if job.dry_run or only_check:
         return
     result = {"server": str(server), "action": "unchanged" if report is None else "added"}
     lines = [

@@ -28,6 +28,7 @@ class JobContext:
     defaults_file: Path | None = None
     confirm: Callable[[str], bool] = lambda _question: False
     keep_file: Callable[[Path], str] = str  # makes a saved file outlive the job, and returns where the user finds it
+    delegate: Callable[[object], bool] = lambda _request: False  # does a long step elsewhere, if it returns True
 
     @property
     def dry_run(self) -> bool:

@@ -17,6 +17,7 @@ from click.shell_completion import ShellComplete
 from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.kubectl.cluster import fail, find_cluster, print_error
 from kingbus_node.cli.kubectl.commands import HELP, UNSUPPORTED, Needs, find_row
+from kingbus_node.cli.kubectl.fill import delegate_fill
 from kingbus_node.cli.kubectl.local import run_kingbus, run_on_pod, server_routes
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, run_in_pod
 from kingbus_node.cli.kubectl.switch import switch_source
@@ -131,7 +132,9 @@ def _run_row(kubectl: Sequence[str], options: argparse.Namespace, needs: Needs, 
         words.append(f"--node={cluster.service}")
     if not options.local:
         jobs = LongJobs(kubectl, cluster, pod, options.tool_image)
-        if needs.job:
+        if needs.fills:
+            delegate_fill(kubectl, cluster, jobs, words)
+        elif needs.job:
             if (code := jobs.run(words, needs, prints_manifest=options.manifest)) is not None:
                 return code
         elif needs.archive:

@@ -8,7 +8,7 @@ import json
 import shlex
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -61,6 +61,10 @@ def check_permissions(kubectl: Sequence[str], *, has_login: bool) -> None:
     for action in (*_PERMISSIONS, *(["create secrets"] if has_login else [])):
         if subprocess.run([*kubectl, "auth", "can-i", *action.split()], capture_output=True, check=False).returncode:
             raise CannotStartError(f"you may not {action.replace(' --subresource=', '/')}")
+
+
+def _print_output(line: bytes) -> None:
+    click.echo(line, nl=False)
 
 
 @dataclass
@@ -128,16 +132,18 @@ class JobRunner:
         else:
             print_error(f"{verb} the Job {self.name}, which goes on without you. To stop it: {self._hint('delete')}")
 
-    def follow(self, *, is_silent: bool = False) -> Ending:
-        """Print the Job's output until it ends, and delete it. Raises CannotStartError."""
+    def follow(self, output: Callable[[bytes], object] = _print_output) -> Ending:
+        """Print the Job's log until it ends, and delete it. `output` gets its stdout. Raises CannotStartError."""
         ending = Ending()
         try:
             pod = self._await_start()
             while True:
-                state = _state(pod)
-                self._print_log(pod["metadata"]["name"], ending, is_silent=is_silent, is_final="terminated" in state)
-                if ended := state.get("terminated"):
+                ended = _state(pod).get("terminated")
+                is_read = self._print_log(pod["metadata"]["name"], ending, output, is_final=bool(ended))
+                if ended and (is_read or ended["exitCode"] >= 128):  # the log of an evicted pod is gone
                     break
+                if ended:
+                    raise KubectlError(f"cannot read the Job's log: see `{self._hint('logs')}`")
                 time.sleep(_POLL_INTERVAL)
                 if not (pod := self._pod()) or (pod["status"]["phase"] == "Failed" and "terminated" not in _state(pod)):
                     self.delete()
@@ -152,8 +158,9 @@ class JobRunner:
         if problem := ending.report.get("unreachable"):
             raise CannotStartError(f"a pod cannot log in to {printable(problem)}")
         ending.code = ended["exitCode"]
-        if ended.get("reason") not in ("Completed", "Error"):
-            ending.report.setdefault("error", f"the Job's pod has ended: {ended.get('reason')}")
+        if ending.code >= 128:
+            why = printable(pod["status"].get("message") or ended.get("reason", ""))
+            ending.report.setdefault("error", f"the Job's pod was killed ({why}). Run the same command again")
         return ending
 
     def delete(self) -> None:
@@ -205,8 +212,8 @@ class JobRunner:
             return list(call(self._kubectl, "get", "events", selector)["items"])
         return []
 
-    def _print_log(self, pod: str, ending: Ending, *, is_silent: bool, is_final: bool) -> None:
-        """Print the lines that are new, until the pod ends or the connection does."""
+    def _print_log(self, pod: str, ending: Ending, output: Callable[[bytes], object], *, is_final: bool) -> bool:
+        """Print the lines that are new, until the pod ends or the connection does. Return whether kubectl succeeded."""
         command = [*self._kubectl, "logs", pod, f"--container={CONTAINER}", "--follow"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
             assert process.stdout is not None
@@ -219,13 +226,14 @@ class JobRunner:
                         ending.report |= json.loads(line[1:])
                         if (file := ending.report.pop("file", None)) and not is_final:
                             self._copy(pod, file)
-                    elif not is_silent:
-                        click.echo(line.removeprefix(OUTPUT), nl=False, err=not line.startswith(OUTPUT))
+                    elif line.startswith(OUTPUT):
+                        output(line[1:])
+                    else:
+                        click.echo(line, nl=False, err=True)
             except BaseException:
                 process.kill()
                 raise
-        if is_final and process.returncode:
-            raise KubectlError(f"cannot read the log of the Job {self.name}: see `{self._hint('logs')}`")
+        return not process.returncode
 
     def _copy(self, pod: str, file: str) -> None:
         """Copy a file into the current directory, and let the Job go on, unless an earlier run has done so."""

@@ -2,14 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
-from kingbus_node.cli.kubectl.arguments import LOGIN_DIR
+from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, LOGIN_FILES, Command
+from kingbus_node.cli.options import default_directory
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.option_file import format_client_options
+from kingbus_node.jobs.cluster_files.files import ClusterFiles
+from kingbus_node.jobs.copies.inputs import find_account
 
 
-def login_files(key: str, login: Login) -> dict[str, bytes]:
+def read_files(command: Command) -> dict[str, bytes]:
+    """Return the Secret's data for a command that logs in. Raises OperationError, ConfigError and OSError."""
+    values, directory = command.values, ClusterFiles(default_directory())
+    paths = [values.get("defaults_file"), *filter(None, [values.get("source_defaults_file")])]
+    password = None
+    if "password_file" in values:
+        password = values["password_file"].read_bytes()
+    elif command.path == ["replicas", "add"] and directory.exists:
+        password = find_account(directory, values.get("user"), None, "").password.encode()
+    return secret_data([Login.read(path) for path in paths], password)
+
+
+def secret_data(logins: Sequence[Login], password: bytes | None) -> dict[str, bytes]:
+    """Return the files for the DBA's login, the one on the source, and a replica's password. Raises OSError."""
+    files = {} if password is None else {LOGIN_FILES["password_file"]: password}
+    for key, login in zip(LOGIN_FILES.values(), logins, strict=False):
+        files |= _option_files(key, login)
+    return files
+
+
+def _option_files(key: str, login: Login) -> dict[str, bytes]:
     """Return an option file named `key` with only this login, and its TLS files. Raises OSError."""
     options = {"user": login.user, "password": login.password.decode(errors="surrogateescape")}
     options["ssl-mode"] = login.tls.mode.upper().replace("-", "_")

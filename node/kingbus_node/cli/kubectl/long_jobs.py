@@ -9,9 +9,8 @@ import json
 import secrets
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 import click
 import yaml
@@ -34,20 +33,16 @@ from kingbus_node.cli.kubectl.port_forward import find_target
 from kingbus_node.cli.options import default_directory
 from kingbus_node.util.addresses import Address
 
-if TYPE_CHECKING:
-    from kingbus_node.dbserver.dba.login import Login
-
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
-_FILL: Final = Needs(job=True, client=True)
 _LOOPBACK: Final = ("localhost", "127.", "::1")
 
 
 def run_in_pod(kubectl: Sequence[str], pod: str, words: Sequence[str]) -> int | None:
     """Run a short command that reads the archive in a node's pod. Return its exit code, or None if it runs here."""
     try:
-        _require_pods_files(parse(words))
+        require_portable(parse(words))
     except CannotStartError as error:
-        _say_local(error)
+        say_local(error)
         return None
     command = [*kubectl, "exec", pod, f"--container={CONTAINER}", "--", "kingbus", *words, f"--config={CONFIG}"]
     if words[1] == "fetch" and sys.stdout.isatty():
@@ -61,18 +56,21 @@ class LongJobs:
     def __init__(self, kubectl: Sequence[str], cluster: Cluster, pod: str | None, tool_image: str | None) -> None:
         self._kubectl, self._cluster, self._pod, self._tool_image = kubectl, cluster, pod, tool_image
         self._backups: Json = cluster.resource["spec"].get("archive", {}).get("backups", {})
-        self._fills_here = False
 
     def run(self, words: Sequence[str], needs: Needs, *, prints_manifest: bool) -> int | None:
         """Run a command as a Job, and return its exit code. Return None, and say why, if it is to run here."""
         command = parse(words)
         try:
-            _require_pods_files(command, ignores_directory=prints_manifest)
+            require_portable(command, ignores_directory=prints_manifest)
         except CannotStartError as error:
             if prints_manifest:
                 raise click.ClickException(f"this cannot be a Job, because {error}") from error
-            _say_local(error)
+            say_local(error)
             return None
+        if needs.archive and "archive" not in self._cluster.resource["spec"]:
+            raise click.ClickException(
+                f"{self._cluster.name} has no archive. Set spec.archive: docs/tasks/kubernetes-archive-and-backups.md"
+            )
         try:
             if prints_manifest:
                 self._print_manifest(command, needs)
@@ -81,7 +79,7 @@ class LongJobs:
         except CannotStartError as error:
             if needs.archive or prints_manifest:
                 raise click.ClickException(f"cannot run this as a Job, because {error}") from error
-            _say_local(error)
+            say_local(error)
             return None
         if "error" in ending.report:
             click.ClickException(ending.report["error"]).show()
@@ -90,30 +88,46 @@ class LongJobs:
     def _run(self, command: Command, needs: Needs) -> Ending:
         check_permissions(self._kubectl, has_login="defaults_file" in command.parameters)
         typed = command.with_values(yes=None, **dict.fromkeys(LOGIN_FILES))
-        runner = self._runner(typed.words())
-        if runner.find(self._image, [*_RUNNER, *typed.with_values(until=None).words()]):
+        runner = self.runner(typed.words())
+        if self.is_started(runner, typed.with_values(until=None).words()):
             runner.announce("Following")
             return runner.follow()
-        if not needs.archive and any(
-            name in command.values and not Path(command.values[name]).is_file() for name in LOGIN_FILES
-        ):
-            raise CannotStartError("a login is not in a regular file")  # a pipe could not be read again here
-        command = _with_account(command)
-        self._start(runner, command, needs, lambda: _read_files(command))
+        paths = [command.values[name] for name in LOGIN_FILES if name in command.values]
+        if not needs.archive and any(path.is_fifo() for path in paths):
+            raise CannotStartError("a login comes from a pipe")  # which could not be read again here
+        files = {}
+        if "defaults_file" in command.parameters:
+            with _reading():
+                from kingbus_node.cli.kubectl.login_files import read_files
+
+                files = read_files(command)
+        self.start(runner, command, needs, files)
         runner.announce("Started")
         return runner.follow()
 
-    def _start(
-        self, runner: JobRunner, command: Command, needs: Needs, read: Callable[[], Mapping[str, bytes]]
-    ) -> None:
-        words = _pod_words(command, needs)
+    def runner(self, words: Sequence[str]) -> JobRunner:
+        """Return this user's Job for a command."""
+        return JobRunner(self._kubectl, self._name(words, self._user))
+
+    def is_started(self, runner: JobRunner, words: Sequence[str]) -> bool:
+        """Return whether the Job exists. Refuse one that does not run these words in the cluster's image."""
+        containers = self._statefulset["spec"]["template"]["spec"]["containers"]
+        return runner.find(next(one["image"] for one in containers if one["name"] == CONTAINER), [*_RUNNER, *words])
+
+    def start(self, runner: JobRunner, command: Command, needs: Needs, files: Mapping[str, bytes]) -> None:
+        """Start a Job, with `files` in its Secret. Raises CannotStartError."""
+        words = _pod_words(
+            command.with_values(**{name: key for name, key in LOGIN_FILES.items() if key in files}), needs
+        )
         self._check_release(words)
-        reached = [] if needs.archive else [*command.servers(), *self._source()]
+        # A command that could also run here first tries its logins, because the servers may accept only local ones.
+        reached = [] if needs.archive else [*map(str, command.servers()), *self._source()]
         program = [*_RUNNER, *(f"--reach={server}" for server in dict.fromkeys(reached)), "--"]
         secret = f"{runner.name}-{secrets.token_hex(4)}"  # nobody can have prepared a pod that waits for it
-        files = read()
-        words += ["--yes"] if _confirm(command) else []
-        runner.start(self._build(runner.name, command, needs, program, words, secret if files else None), secret, files)
+        job = self._build(runner.name, command, needs, program, words, secret if files else None)
+        if _confirm(command):
+            job["spec"]["template"]["spec"]["containers"][0]["args"].append("--yes")
+        runner.start(job, secret, files)
 
     def _print_manifest(self, command: Command, needs: Needs) -> None:
         if command.values.get("rewind") or command.values.get("rebuild"):
@@ -182,9 +196,6 @@ class LongJobs:
         endpoint = self._cluster.resource["status"].get("source", {}).get("endpoint")
         return [endpoint] if endpoint else []
 
-    def _runner(self, words: Sequence[str]) -> JobRunner:
-        return JobRunner(self._kubectl, self._name(words, self._user))
-
     def _name(self, words: Sequence[str], user: str = "") -> str:
         digest = hashlib.sha256(json.dumps([self._cluster.name, user, words]).encode()).hexdigest()[:10]
         path = words[:1] if words[0] == "restore" else words[:2]
@@ -201,20 +212,16 @@ class LongJobs:
     def _statefulset(self) -> Json:
         return call(self._kubectl, "get", "statefulset", self._cluster.name)
 
-    @property
-    def _image(self) -> str:
-        containers = self._statefulset["spec"]["template"]["spec"]["containers"]
-        return next(str(one["image"]) for one in containers if one["name"] == CONTAINER)
 
-
-def _say_local(error: CannotStartError) -> None:
+def say_local(error: CannotStartError) -> None:
+    """Tell the user why a command is no Job."""
     print_error(f"Running on this machine, because {error}.")
 
 
-def _require_pods_files(command: Command, *, ignores_directory: bool = False) -> None:
+def require_portable(command: Command, *, ignores_directory: bool = False) -> None:
     """Raise CannotStartError if the command is about a file or an address of this machine."""
     if option := command.find_local_option():
-        raise CannotStartError(f"{option} names something there")
+        raise CannotStartError(f"{option} refers to this machine")
     try:
         servers = command.servers()
     except ValueError as error:
@@ -242,49 +249,12 @@ def _confirm(command: Command) -> bool:
     return True
 
 
-def _with_account(command: Command) -> Command:
-    """Let ``replicas add`` take its account's password from the cluster's directory, if this machine has one."""
-    if command.path != ["replicas", "add"] or "password_file" in command.values:
-        return command
-    with _reading():
-        from kingbus_node.jobs.cluster_files.files import ClusterFiles
-
-        files = ClusterFiles(default_directory())
-        return command.with_values(password_file=files) if files.exists else command
-
-
 def _pod_words(command: Command, needs: Needs) -> list[str]:
     translated = command.for_pod()
     if command.path == ["replicas", "add"] and "password_file" not in command.values:
         translated = translated.with_values(password_file=f"{CONFIG_DIR}/users/{command.values.get('user', 'repl')}")
     uses_backup = needs.archive or (needs.client and "donor" not in command.values)
     return translated.with_values(config=CONFIG if uses_backup else None).words()
-
-
-def _read_files(command: Command) -> dict[str, bytes]:
-    """Return the contents of the Secret of a command's Job."""
-    if "defaults_file" not in command.parameters:
-        return {}
-    with _reading():
-        from kingbus_node.dbserver.dba.login import Login
-        from kingbus_node.jobs.cluster_files.files import ClusterFiles
-        from kingbus_node.jobs.copies.inputs import find_account
-
-        values = command.values
-        paths = [values.get("defaults_file"), *filter(None, [values.get("source_defaults_file")])]
-        files = _login_files([Login.read(path) for path in paths])
-        if isinstance(password := values.get("password_file"), ClusterFiles):
-            files[LOGIN_FILES["password_file"]] = find_account(password, values.get("user"), None, "").password.encode()
-        elif password is not None:
-            files[LOGIN_FILES["password_file"]] = password.read_bytes()
-        return files
-
-
-def _login_files(logins: Sequence[Login]) -> dict[str, bytes]:
-    from kingbus_node.cli.kubectl.login_files import login_files
-
-    pairs = zip(LOGIN_FILES.values(), logins, strict=False)
-    return {name: content for key, login in pairs for name, content in login_files(key, login).items()}
 
 
 @contextlib.contextmanager

@@ -26,6 +26,7 @@ class AddReplicaRequest:
     user: str | None = None  # with which it replicates
     password_file: Path | None = None  # by default, the cluster's files have the password
     node_ca: str = ""
+    only_checks: bool = False  # what `NewReplica.check` does
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,4 +46,8 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
         session = log_in(logins, request.server, context.observer, "--source-defaults-file", Job.FILL)
     with closing(session):
         cluster = read_cluster(context.client, fill.nodes)
-        return AddReplicaResult(NewReplica(context, session, cluster, fill).add(account))
+        replica = NewReplica(context, session, cluster, fill)
+        if request.only_checks:
+            replica.check(account)
+            return AddReplicaResult(None)
+        return AddReplicaResult(replica.add(account))

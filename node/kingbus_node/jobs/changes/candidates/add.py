@@ -17,6 +17,7 @@ from typing import Final
 from kingbus_node.api.failover import Candidate, Primary
 from kingbus_node.dbserver.dba.databases import is_empty, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.privileges import Job
@@ -66,6 +67,16 @@ class AddCandidateRequest:
     password_file: Path | None = None
     node_ca: str = ""
     replaces_data: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CandidateFill:
+    """The step that `JobContext.delegate` may carry out, as ``replicas add`` does."""
+
+    fill: FillOptions
+    account: ReplicationAccount
+    logins: Sequence[Login]
+    only_checks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,11 +277,15 @@ class _Addition:
 
     def _check_fill(self, fill: FillOptions) -> None:
         account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
+        if self._context.delegate(CandidateFill(fill, account, self._logins, only_checks=True)):
+            return
         with self._session(Job.FILL, Observer(dry_run=True)) as session:
             NewReplica(self._context, session, cluster, fill).check(account)
 
     def _fill(self, fill: FillOptions, observer: Observer) -> None:
         account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
+        if self._context.delegate(CandidateFill(fill, account, self._logins)):
+            return
         with self._session(Job.FILL, observer) as session:
             report = NewReplica(self._context, session, cluster, fill).add(account)
         for line in () if report is None or observer.dry_run else report.lines():
