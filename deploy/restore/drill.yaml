@@ -15,7 +15,11 @@ spec:
           restartPolicy: Never
           # With a role instead of credentials: a serviceAccountName that may read the bucket, and to record the result, write to it.
           automountServiceAccountToken: false
-          securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
+          securityContext:
+            runAsNonRoot: true
+            seccompProfile: {type: RuntimeDefault}
+            runAsUser: 10001  # delete on OpenShift, which chooses it. Elsewhere, the server's image would start as root
+            fsGroup: 10001  # delete on OpenShift
           initContainers:
             - name: tools  # copies the server's client, which the Kingbus image lacks
               image: &mysql mysql:8.4  # the source's release

@@ -1,4 +1,5 @@
-# Restores the server `restored` from the archive of the cluster `orders`: docs/tasks/restore-a-server.md#on-kubernetes
+# Restores the server `restored` from the archive of the deleted cluster `orders`: docs/reference/restore.md#the-restore-pod
+# While the BinlogCluster exists, use `kubectl kingbus restore` instead.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -7,7 +8,11 @@ spec:
   restartPolicy: Never
   # With a role instead of credentials: a serviceAccountName that may read the bucket.
   automountServiceAccountToken: false
-  securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
+  securityContext:
+    runAsNonRoot: true
+    seccompProfile: {type: RuntimeDefault}
+    runAsUser: 10001  # delete on OpenShift, which chooses it. Elsewhere, the server's image would start as root
+    fsGroup: 10001  # delete on OpenShift
   initContainers:
     - name: tools  # copies the server's client, which the Kingbus image lacks
       image: mysql:8.4  # the source's release

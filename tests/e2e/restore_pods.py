@@ -5,12 +5,9 @@ from __future__ import annotations
 import json
 import os
 import re
-import subprocess
-from pathlib import Path
 
 import yaml
 from support.paths import ROOT
-from support.servers.documents import blocks
 
 from e2e.helpers import Sandbox, environment, items, kubectl, try_kubectl
 from kingbus_operator.planning.observed import dig
@@ -25,23 +22,18 @@ def manifest(name):
     return yaml.safe_load(text.replace("mysql:8.4", MYSQL_IMAGE))
 
 
-def restore(stage: Sandbox, directory: Path, port: int, until: str, option_file: str) -> None:
-    """Run the manual's commands, with pod.yaml edited for the server on this port and this target."""
+def restore(stage: Sandbox, port: int, until: str, option_file: str) -> None:
+    """Run pod.yaml, edited for the server on this port and this target."""
     pod = manifest("pod")
     (container,) = pod["spec"]["containers"]
     edited = {"--into": f"{environment('E2E_ADDRESS')}:{port}", "--until": until}
     options = dict(item.split("=") for item in container["args"][1:]) | edited
     container["args"][1:] = map("=".join, options.items())
-    (directory / "deploy/restore").mkdir(parents=True)
-    (directory / "deploy/restore/pod.yaml").write_text(json.dumps(pod))
-    (directory / "my.cnf").write_text(option_file)
-    script = f'kubectl() {{ command kubectl -n {stage.namespace} "$@"; }}\n'
-    script += blocks("docs/tasks/restore-a-server.md", "## On Kubernetes")[0]
-    command = ["bash", "-ec", script]
-    result = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=400, check=False)
-    assert result.returncode == 0, result.stdout + result.stderr + _logs(stage, "orders-restore")
-    ended = dig(stage.get("pod", "orders-restore"), "status", "containerStatuses", 0, "state", "terminated")
-    assert dig(ended, "exitCode") == 0, result.stdout
+    stage.secret("orders-restore", **{"my.cnf": option_file})
+    kubectl("apply", "-n", stage.namespace, "-f", "-", text=json.dumps(pod))
+    ends = {"Succeeded", "Failed"}
+    phase = stage.wait(lambda: {dig(stage.get("pod", "orders-restore"), "status", "phase")} & ends, "the restore")
+    assert phase == {"Succeeded"}, _logs(stage, "orders-restore")
 
 
 def start_drill(stage: Sandbox, query: str) -> None:

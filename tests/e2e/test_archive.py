@@ -1,10 +1,14 @@
-"""`spec.archive` with a real object store: scheduled backups, deploy/restore, and the loss of all volumes."""
+"""`spec.archive` with a real object store: backups, the plugin's Jobs, deploy/restore, and the loss of all volumes."""
 
 from __future__ import annotations
 
+import json
+import os
 import shlex
+import subprocess
+import sys
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
@@ -76,6 +80,51 @@ def take_scheduled_backup(stage: Sandbox) -> None:
     assert stage.restarts() == pods, output
 
 
+class Plugin:
+    """`kubectl kingbus` of a user in Tokyo, who has this option file."""
+
+    def __init__(self, stage: Sandbox, home: Path, option_file: str) -> None:
+        self._stage = stage
+        self._command = [str(Path(sys.executable).with_name("kubectl-kingbus")), "-n", stage.namespace]
+        self._command += [f"--tool-image={restore_pods.MYSQL_IMAGE}"]
+        self._login = home / "my.cnf"
+        self._login.write_text(option_file)
+
+    def start(self, *words: str) -> subprocess.Popen[str]:
+        login = [f"--defaults-file={self._login}"] if words[0] == "restore" else []
+        command, variables = [*self._command, *words, *login], {**os.environ, "TZ": "JST-9"}
+        return subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+    def run(self, *words: str) -> tuple[Json, str]:
+        """Return the JSON result of a command that succeeds, and its standard error."""
+        process = self.start(*words)
+        output, errors = process.communicate(timeout=400)
+        assert process.returncode == 0, errors
+        return json.loads(output), errors
+
+    def leftovers(self) -> list[Json]:
+        return items("jobs,pods,secrets", self._stage.namespace, "app.kubernetes.io/component=job")
+
+
+def restore_with_killed_plugin(stage: Sandbox, plugin: Plugin, port: int, until: str) -> None:
+    """Run the manual's command with a local time, kill it, and let the same command report the Job's result."""
+    documented = shlex.split(blocks("docs/tasks/restore-a-server.md", "## On Kubernetes")[0])[2:]
+    local = f"{datetime.fromisoformat(until).astimezone(timezone(timedelta(hours=9))):%Y-%m-%d %H:%M:%S}"
+    edits = {"restored:3306": f"{environment('E2E_ADDRESS')}:{port}", "2026-12-15 14:03:07 UTC": local}
+    words = [*(edits.get(word, word) for word in documented), "-ojson"]
+    with plugin.start(*words) as first:
+        started = first.stderr.readline()
+        first.kill()
+    assert started.startswith("Started the Job"), started
+    (job,) = items("jobs", stage.namespace, "app.kubernetes.io/component=job")
+    restore_pods.job_output(stage, job["metadata"]["name"], "kingbus")
+    kubectl("wait", "-n", stage.namespace, "--for=condition=Complete", "job", job["metadata"]["name"])
+    assert len(plugin.leftovers()) == 3
+    result, errors = plugin.run(*words)
+    assert (result["action"], "This is its result" in errors) == ("restored", True), errors
+    assert not plugin.leftovers()
+
+
 def test_scheduled_backup_restores_server_and_archive_restores_cluster(
     stage: Sandbox, manifest: Json, tmp_path: Path
 ) -> None:
@@ -104,8 +153,15 @@ def test_scheduled_backup_restores_server_and_archive_restores_cluster(
     assert began <= backup["time"] < until
 
     restore_pods.start_drill(stage, "SELECT COUNT(*) FROM shop.orders")
-    restore_pods.restore(stage, tmp_path, restored.port, until, "[client]\nuser=dba\npassword=restoring\n")
+    option_file = "[client]\nuser=dba\npassword=restoring\n"
+    plugin = Plugin(stage, tmp_path, option_file)
+    assert [one["id"] for one in plugin.run("backup", "list", "-ojson")[0]["backups"]] == [backup["id"]]
+    restore_with_killed_plugin(stage, plugin, restored.port, until)
     assert (table_sums(restored), executed_gtids(restored)) == before_the_accident
+    by_pod = stage.server()
+    by_pod.sql("SET sql_log_bin = 0", *administrator)
+    restore_pods.restore(stage, by_pod.port, until, option_file)
+    assert (table_sums(by_pod), executed_gtids(by_pod)) == before_the_accident
     output = restore_pods.job_output(stage, "drill", "drill")
     assert (backup["id"] in output, "COUNT(*)\n1\n" in output) == (True, True), output
 

@@ -28,6 +28,13 @@ PATH=/usr/bin:/bin
 cd $(dirname $0)
 echo "$*" >> calls
 case "$*" in
+    *can-i*) test ! -e forbidden ;;
+    *whoami*) exit 1 ;;
+    *"get job"*) ;;
+    *subdomain*) echo mysql ;;
+    *port-forward*pod/mysql*) exit 1 ;;
+    *"get statefulset"*) cat statefulset ;;
+    *in_pod*) echo earlier ;;
     *get*) cat clusters ;;
     *exec*) cat token localhost/ca.crt ;;
     *port-forward*) echo "Forwarding from 127.0.0.1:$(cat port) -> 8080"; exec sleep 60 ;;
@@ -170,6 +177,33 @@ def test_commands_unsuitable_for_a_binlogcluster_are_refused(kubectl: Kubectl, w
     done = kubectl.run(*words.split())
     assert (done.returncode, kubectl.reached()) == (1, [])
     assert advice in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "file", "reason"),
+    [
+        ("mysql-1.mysql", "forbidden", "you may not create jobs"),
+        ("mysql-1.mysql", "", "the pods run an earlier release of Kingbus"),
+        ("127.0.0.1:1", "", "a pod cannot reach 127.0.0.1:1"),
+        ("127.0.0.1:1 --local", "", None),
+    ],
+)
+def test_long_command_runs_locally_if_it_cannot_be_a_job(kubectl: Kubectl, words: str, file: str, reason: str) -> None:
+    pod = {"containers": [{"name": "kingbus", "image": "kingbus"}]}
+    (kubectl.directory / "statefulset").write_text(json.dumps({"spec": {"template": {"spec": pod}}}))
+    (kubectl.directory / (file or "allowed")).touch()
+    (login := kubectl.directory / "my.cnf").write_text("[client]\nuser=dba\n")
+    done = kubectl.run("replicas", "verify", *words.split(), f"--defaults-file={login}")
+    notes = [line for line in done.stderr.splitlines() if line.startswith("Running")]
+    assert notes == ([f"Running on this machine, because {reason}."] if reason else [])
+    assert done.returncode == 3, done.stderr  # the command's own code: this node has no source to compare with
+    assert not [call for call in kubectl.calls() if call.startswith("create")]
+
+
+def test_backup_list_runs_in_a_pod(kubectl: Kubectl) -> None:
+    assert kubectl.run("backup", "list", "-ojson").returncode == 0
+    command = "kingbus backup list -ojson --config=/etc/kingbus/config/kingbus.yaml"
+    assert kubectl.calls()[-1] == f"exec statefulset/orders --container=kingbus -- {command}"
 
 
 def test_hook_is_printed_before_there_is_a_cluster(kubectl: Kubectl) -> None:

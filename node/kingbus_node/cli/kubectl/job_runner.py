@@ -24,7 +24,7 @@ from kingbus_node.util.files import whole_file
 _KEPT_SECONDS: Final = 3600  # for which a Job that ended unseen keeps its result, and its login
 _DEADLINE: Final = 7 * 86400  # ends a Job that can never finish, and with it the login
 _START_TIMEOUT: Final = 300.0  # an autoscaler may have to add a host
-_POLL_INTERVAL: Final = 0.5
+_POLL_INTERVAL: Final = 1.0
 _HOPELESS: Final = (
     "ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "CreateContainerConfigError",
     "CreateContainerError",
