@@ -21,6 +21,7 @@ from kingbus_node.dbserver.client.auth_plugins import parse_keys
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
 from kingbus_node.jobs.cluster_files.spec_rollout import SpecRollout
 from kingbus_node.serve.users import plaintext_password
 from kingbus_operator.api.types import Cluster
@@ -63,7 +64,30 @@ def test_prepared_secrets_and_binlogcluster_are_valid(namespace: Namespace, pool
     assert [yaml.safe_load(written)] == [*map(yaml.safe_load, blocks("README.md", "## On Kubernetes", "yaml"))]
 
     monkeypatch.setattr(SpecRollout, "_is_in_effect", lambda *_: True)  # there are no pods; tests/e2e has them
+    add_user_and_change_password(shell, tmp_path)
+    written = (tmp_path / "cluster/kubernetes/secrets.yaml").read_text()
+    assert CliRunner().invoke(main, [*command, *failover, f"--to={tmp_path}/cluster"]).exit_code == 0
+    assert (tmp_path / "cluster/kubernetes/secrets.yaml").read_text() == written, "or it would take the changes back"
     replace_first_source(shell, tmp_path, on_hosts.servers)
+
+
+def open_cluster(directory: Path, *, dry_run: bool = False):
+    kubectl = [str(directory / "bin/kubectl"), f"--kubeconfig={directory}/kubeconfig"]
+    serving, status = SimpleNamespace(source_server_id=10, server_id=11), SimpleNamespace(config=True)
+    client = SimpleNamespace(serving=lambda: serving, status=lambda **_: status)
+    return SpecRollout(kubectl, "orders", lambda: None).open(directory / "cluster", client, Observer(dry_run=dry_run))
+
+
+def add_user_and_change_password(shell: KubeShell, directory: Path) -> None:
+    with open_cluster(directory) as rollout:
+        users = ClusterUsers(rollout.files)
+        users.put(users.credentials("cdc", users.store_password("cdc", b"own")), UserOptions(), None)
+        rollout.files.set(users.password_file("repl"), b"second")
+        rollout.apply()
+    assert (directory / "cluster/repl.password").read_text() == "second"
+    state = "kubectl get blc,secret -o jsonpath='{.items[*].spec.access} {.items[*].data}'"
+    before = shell.run(state)
+    assert shell.run(f"kubectl replace -f cluster/kubernetes >&2; {state}") == before
 
 
 def replace_first_source(shell: KubeShell, directory: Path, servers) -> None:
@@ -71,17 +95,12 @@ def replace_first_source(shell: KubeShell, directory: Path, servers) -> None:
     first, second = servers
     key = rsa.generate_private_key(65537, 1024).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode().strip()
-    kubectl = [str(directory / "bin/kubectl"), f"--kubeconfig={directory}/kubeconfig"]
-    client = SimpleNamespace(serving=lambda: SimpleNamespace(source_server_id=10, server_id=11))
 
     def spec():
         return yaml.safe_load(shell.run("kubectl get blc orders -o yaml"))["spec"]["source"]
 
     def replace(*, dry_run: bool = False, meanwhile: str = "") -> None:
-        opened = SpecRollout(kubectl, "orders", lambda: None).open(
-            directory / "cluster", client, Observer(dry_run=dry_run)
-        )
-        with opened as rollout:
+        with open_cluster(directory, dry_run=dry_run) as rollout:
             files = rollout.files
             assert (
                 plaintext_password(files.config.serve.users_file, "repl")

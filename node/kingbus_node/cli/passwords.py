@@ -111,7 +111,9 @@ def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
         users = f", and may be in use by {describe_readers(kept.old_readers)}" if kept.old_readers else ""
         replicas = " With --replica HOST:PORT, that also gives a replica the new one." if kept.old_readers else ""
         yield f"The old password of {kept.name} stays valid{users}."
-        yield f"When its clients have the new one, run `kingbus passwords discard {shlex.quote(kept.name)}`.{replicas}"
+        program = "kubectl kingbus" if any(place.command for place in kept.places) else "kingbus"
+        command = f"{program} passwords discard {shlex.quote(kept.name)}"
+        yield f"When its clients have the new one, run `{command}`.{replicas}"
 
 
 @passwords.command()
