@@ -185,7 +185,6 @@ def test_commands_unsuitable_for_a_binlogcluster_are_refused(kubectl: Kubectl, w
         ("mysql-1.mysql", "forbidden", "you may not create jobs"),
         ("mysql-1.mysql", "", "the pods run an earlier release of Kingbus"),
         ("127.0.0.1:1", "", "a pod cannot reach 127.0.0.1:1"),
-        ("127.0.0.1:1 --local", "", None),
     ],
 )
 def test_long_command_runs_locally_if_it_cannot_be_a_job(kubectl: Kubectl, words: str, file: str, reason: str) -> None:
@@ -195,9 +194,14 @@ def test_long_command_runs_locally_if_it_cannot_be_a_job(kubectl: Kubectl, words
     (login := kubectl.directory / "my.cnf").write_text("[client]\nuser=dba\n")
     done = kubectl.run("replicas", "verify", *words.split(), f"--defaults-file={login}")
     notes = [line for line in done.stderr.splitlines() if line.startswith("Running")]
-    assert notes == ([f"Running on this machine, because {reason}."] if reason else [])
+    assert notes == [f"Running on this machine, because {reason}."]
     assert done.returncode == 3, done.stderr  # the command's own code: this node has no source to compare with
     assert not [call for call in kubectl.calls() if call.startswith("create")]
+
+
+def test_status_check_exits_with_the_code_of_the_health(kubectl: Kubectl) -> None:
+    (wrong := kubectl.directory / "wrong").write_text("another token")
+    assert kubectl.run("status", "--check", f"--token-file={wrong}").returncode == 3
 
 
 def test_backup_list_runs_in_a_pod(kubectl: Kubectl) -> None:

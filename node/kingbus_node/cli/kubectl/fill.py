@@ -24,7 +24,7 @@ def delegate_fill(kubectl: Sequence[str], cluster: Cluster, jobs: LongJobs, word
     """Give the command a `JobContext.delegate`, or say why its fill would run on this machine."""
     command = parse(words)
     try:
-        require_portable(command)
+        require_portable(command.with_values(directory=None))  # which the fill does not read
         check_permissions(kubectl, has_login=True)
     except CannotStartError as error:
         say_local(error)

@@ -237,6 +237,8 @@ class JobRunner:
 
     def _copy(self, pod: str, file: str) -> None:
         """Copy a file into the current directory, and let the Job go on, unless an earlier run has done so."""
+        from kingbus_node.store.durable import fsync_directory
+
         shell = [*self._kubectl, "exec", pod, f"--container={CONTAINER}", "--", "sh", "-ec"]
         if not subprocess.run([*shell, 'test -e "$0.kept"', file], capture_output=True, check=False).returncode:
             return
@@ -244,6 +246,7 @@ class JobRunner:
         try:
             with whole_file(copy) as out:
                 subprocess.run([*shell, 'cat "$0"', file], stdout=out, check=True)
+            fsync_directory(copy.parent)  # the Job is about to delete the original
             receipt = 'printf %s "$1" > "$0.new"; mv "$0.new" "$0.kept"'
             subprocess.run([*shell, receipt, file, str(copy)], check=True)
         except (OSError, subprocess.CalledProcessError) as error:

@@ -6,6 +6,7 @@ import contextlib
 import functools
 import hashlib
 import json
+import re
 import secrets
 import subprocess
 import sys
@@ -34,7 +35,7 @@ from kingbus_node.cli.options import default_directory
 from kingbus_node.util.addresses import Address
 
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
-_LOOPBACK: Final = ("localhost", "127.", "::1")
+_LOOPBACK: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
 
 
 def run_in_pod(kubectl: Sequence[str], pod: str, words: Sequence[str]) -> int | None:
@@ -226,7 +227,7 @@ def require_portable(command: Command, *, ignores_directory: bool = False) -> No
         servers = command.servers()
     except ValueError as error:
         raise click.ClickException(str(error)) from error
-    if local := next((server for server in servers if server.host.startswith(_LOOPBACK)), None):
+    if local := next((server for server in servers if _LOOPBACK.fullmatch(server.host)), None):
         raise CannotStartError(f"a pod cannot reach {local}")
     directory = default_directory()
     if "config" in command.parameters and directory.is_dir() and not ignores_directory:
