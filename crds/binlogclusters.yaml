@@ -482,7 +482,7 @@ spec:
                 x-kubernetes-validations:
                 - rule: '!has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)
                     || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates &&
-                    oldSelf.publicKeys.all(key, key in self.publicKeys))'
+                    (!has(oldSelf.publicKeys) || oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)))'
                   message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
                     from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise failover.revision'
                   fieldPath: .failover
@@ -767,8 +767,9 @@ spec:
                   message: 'queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user, unless
                     its key begins with a dot: choose such a key, or put the password in a Secret of its own'
                   fieldPath: .users
-                - rule: '!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || self.users
-                    == oldSelf.users'
+                - rule: '!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || (has(self.users)
+                    && has(oldSelf.users) && self.users == oldSelf.users) || ((!has(self.users) || size(self.users) == 0)
+                    && (!has(oldSelf.users) || size(oldSelf.users) == 0))'
                   message: 'this would undo `kubectl kingbus users`: copy spec.access from `kubectl get blc -o yaml`. To change
                     the users, also raise access.revision'
                   fieldPath: .users

@@ -135,7 +135,7 @@ def replace_first_source(shell: KubeShell, directory: Path, servers) -> None:
     assert spec() == after
 
     shell.run("cp -r cluster/kubernetes with-failover")
-    with SpecRollout(kubectl, "orders", lambda: None).open(directory / "cluster", client, Observer()) as rollout:
+    with open_cluster(directory) as rollout:
         rollout.files.change_source(lambda section: section.update(failover={"mode": "off"}, semi_sync=False))
         rollout.apply()
     off = spec()

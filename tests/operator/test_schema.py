@@ -87,6 +87,15 @@ def test_outdated_manifest_cannot_undo_a_change_of_candidates(namespace: Namespa
     assert dig(namespace.update(manifest(revision=3)), "spec", "source", "failover", "rejoin") == "Manual"
 
 
+def test_revision_of_users_allows_other_changes_of_a_cluster_without_users(namespace: Namespace) -> None:
+    def manifest(**access: object) -> Json:
+        return with_field(minimal_cluster(), "spec.access", {"usersSecretRef": {"name": "users"}, **access})
+
+    namespace.update(manifest(revision=2))
+    namespace.update(manifest(revision=2, users=[], serverId=7))
+    assert "would undo `kubectl kingbus users`" in namespace.rejection(manifest(revision=2, users=[{"name": "gone"}]))
+
+
 @pytest.mark.parametrize(
     ("path", "value"),
     [

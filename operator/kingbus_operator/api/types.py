@@ -389,7 +389,8 @@ class Source(Model):
             "!has(oldSelf.failover.revision) || "
             "(has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || "
             "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates && "
-            "oldSelf.publicKeys.all(key, key in self.publicKeys))",
+            "(!has(oldSelf.publicKeys) || "
+            "oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)))",
             "this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and "
             "source.publicKeys from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise "
             "failover.revision",
@@ -713,7 +714,8 @@ class Access(Model):
         ),
         Rule(
             "!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || "
-            "self.users == oldSelf.users",
+            "(has(self.users) && has(oldSelf.users) && self.users == oldSelf.users) || "
+            "((!has(self.users) || size(self.users) == 0) && (!has(oldSelf.users) || size(oldSelf.users) == 0))",
             "this would undo `kubectl kingbus users`: copy spec.access from `kubectl get blc -o yaml`. To change the "
             "users, also raise access.revision",
             "users",
