@@ -1,4 +1,4 @@
-"""A source's pod that returns with an empty volume gets no application, and is replaced."""
+"""A source's pod that returns with an empty volume gets no application, is replaced, and becomes a candidate."""
 
 from __future__ import annotations
 
@@ -55,3 +55,9 @@ def test_source_that_returns_empty_gets_no_commit(empty: Sandbox, machine: Machi
     assert routed & {stranger, successor} == {successor}
     assert shop.sql("mysql-0", f"SELECT COUNT(*) FROM {TABLE}") == "0"
     assert shop.lost_commits(ledger, "mysql-1") == []
+
+    command = "kubectl kingbus candidates add mysql-0.mysql:3306 --replace"
+    assert f"`{command}`" in str(empty.condition("Protected").get("message"))
+    shop.shell.run(f"{command} --yes")
+    shop.wait_protected("mysql-1")
+    assert shop.data("mysql-0") == shop.data("mysql-1")

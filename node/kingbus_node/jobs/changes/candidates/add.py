@@ -14,6 +14,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.api.connection import NoResponseError
 from kingbus_node.api.failover import Candidate, Primary
 from kingbus_node.dbserver.dba.databases import is_empty, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -136,7 +137,8 @@ class _Addition:
         if needs_fill and self._context.dry_run:  # its script prepares the server only once
             self._preview_fill(fill if replacement is None else None)
         # It names the nodes that the user must restart, and on every run those whose release cannot tell.
-        if self._deployment.apply() and self._find_listed(self._client.primary()) is None:
+        awaits_user = self._deployment.apply()
+        if self._find_listed(self._await_leader()) is None and awaits_user:
             return AddCandidateResult([_AGAIN])
         rejoin = None if needs_fill else self._rejoin()
         if rejoin is not None and rejoin.refusal is not None:
@@ -312,12 +314,19 @@ class _Addition:
         fill = FillOptions(source_defaults_file=options.fill.source_defaults_file, nodes=options.fill.nodes)
         return rejoin_server(self._context, RejoinRequest(self._server, fill, self._find_account()))
 
+    def _await_leader(self) -> Primary:
+        """Return the leader's view. Turning failover on restarts the pods, which are ready before they have elected."""
+        for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
+            with contextlib.suppress(NoResponseError):
+                return self._client.primary()
+        return self._client.primary()
+
     def _await_ready(self, left: Sequence[str]) -> AddCandidateResult:
         """Wait for the leader's verdict. While work is `left`, the source need not be protected."""
         self._observer.step(f"Wait until {self._server} can be promoted")
         problems: list[str] = []
         for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
-            primary = self._client.primary()
+            primary = self._await_leader()
             if not (problems := self._problems(primary, expects_protection=not left)):
                 return AddCandidateResult(left, is_ready=True, protected_source=None if left else primary.server)
             if any(one.server == str(self._server) and one.errant_gtids for one in self._client.status().servers):

@@ -37,6 +37,7 @@ from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, ope
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
 from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount, locked, pins_keys
+from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
 
@@ -342,7 +343,12 @@ class _Preparation:
     # Changes
 
     def _write(self, files: ClusterFiles, write: Callable[[], None]) -> None:
-        if named := [path for path in files.changes if self._request.lists_candidates or path.name != CONFIGURATION]:
+        named: list[object] = [
+            one for one in files.changes if self._request.lists_candidates or one.name != CONFIGURATION
+        ]
+        if isinstance(files, SpecFiles):  # its paths are temporary, and only the Secrets are stored yet
+            named = list(filter(None, map(files.key_of, files.changes)))
+        if named:
             self._observer.step(f"Write {', '.join(map(str, named))}")
         if files.changes:
             self._source.session.perform(write, preview=lambda: None)  # the step has named the files
