@@ -467,10 +467,6 @@ spec:
                     - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
                       message: source.failover.stalledAfter must be at least 5s
                       fieldPath: .stalledAfter
-                    - rule: self.mode == 'Off' || !has(self.keepService) || !self.keepService
-                      message: 'this would undo `kubectl kingbus failover off`: copy spec.source from `kubectl get blc -o
-                        yaml`. To turn failover on again, run `kubectl kingbus candidates add`'
-                      fieldPath: .mode
                     default:
                       mode: 'Off'
                       candidates: []
@@ -485,6 +481,11 @@ spec:
                     (!has(oldSelf.publicKeys) || oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)))'
                   message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
                     from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise failover.revision'
+                  fieldPath: .failover
+                - rule: '!has(oldSelf.failover.keepService) || oldSelf.failover.mode != ''Off'' || self.failover.mode == ''Off''
+                    || !has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)'
+                  message: 'this would undo `kubectl kingbus failover off`: copy spec.source from `kubectl get blc -o yaml`.
+                    To turn failover on again, run `kubectl kingbus candidates add`, or also raise failover.revision'
                   fieldPath: .failover
                 - rule: self.failover.mode == 'Off' || size(self.endpoints) == 1
                   message: 'with failover, source.endpoints must name exactly one server: keep the current source there, and

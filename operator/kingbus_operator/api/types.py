@@ -329,12 +329,6 @@ class Failover(Model):
             "source.failover.stalledAfter must be at least 5s",
             "stalledAfter",
         ),
-        Rule(
-            "self.mode == 'Off' || !has(self.keepService) || !self.keepService",
-            "this would undo `kubectl kingbus failover off`: copy spec.source from `kubectl get blc -o yaml`. To turn "
-            "failover on again, run `kubectl kingbus candidates add`",
-            "mode",
-        ),
     )
 
     mode: FailoverMode = Field(
@@ -394,6 +388,14 @@ class Source(Model):
             "this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and "
             "source.publicKeys from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise "
             "failover.revision",
+            "failover",
+        ),
+        Rule(
+            "!has(oldSelf.failover.keepService) || oldSelf.failover.mode != 'Off' || self.failover.mode == 'Off' || "
+            "!has(oldSelf.failover.revision) || "
+            "(has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)",
+            "this would undo `kubectl kingbus failover off`: copy spec.source from `kubectl get blc -o yaml`. To turn "
+            "failover on again, run `kubectl kingbus candidates add`, or also raise failover.revision",
             "failover",
         ),
         Rule(

@@ -208,8 +208,8 @@ def turn_failover_off(site: Site) -> None:
     assert f"Set source.endpoints to [127.0.0.1:{source.port}]" in site.type("! kingbus config apply")
     file.write_text(original)
     (command,) = blocks(page, "## Run it")
-    output = site.type(f"{command.strip()} || [ $? = 3 ]")
-    assert ("my.cnf" if source.flavor is Flavor.MARIADB else "Failover is off, and") in output
+    output = site.type(command)
+    assert "Failover is off, and" in output
     assert "failover" not in yaml.safe_load(file.read_text())["source"]
     assert not list(file.parent.glob(f"failover-off-*-{source.port}.sql"))
     assert "off already" in site.type(command)
@@ -245,6 +245,10 @@ def test_failover_is_added_to_a_running_cluster(site: Site):
     insert(candidate, 2)
     wait_caught_up(candidate, source)
     assert differences(candidate, source) == []
+
+    assert ("my.cnf" in site.type("kingbus failover off --yes || [ $? = 3 ]")) == is_mariadb
+    site.shell.end()
+    insert(candidate, 3)  # it would hang if the source still waited for the cluster
 
 
 @pytest.mark.timeout(900)

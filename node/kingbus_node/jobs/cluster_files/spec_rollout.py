@@ -108,6 +108,13 @@ class SpecRollout:
             observer.note(
                 "The pods restart one at a time, because spec.access.users gets its first user or loses its last."
             )
+        if "source" in changed and "keepService" in source["failover"]:
+            trial = self._patch({"source": source}, "--dry-run=server")
+            if "keepService" not in trial["spec"]["source"]["failover"]:  # an earlier CRD drops it without an error
+                raise OperationError(
+                    f"the CRD is of an earlier release, so the pods would restart, and {self._name}-source would no "
+                    "longer be updated. Upgrade the CRD and the operator first"
+                )
         if observer.dry_run:
             self._check_users()
             return
