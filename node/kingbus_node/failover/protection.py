@@ -135,7 +135,7 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
     if _may_be_empty(status, state):
         return (
             "may lack the source's data: it is not a replica, and neither has GTIDs to compare yet. If it is empty, "
-            f"fill it with {replace_command(endpoint)}"
+            f"fill it with `kingbus replicas add {endpoint}`"
         )
     former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
     skips = f"has the same server_id {status.identity.server_id} as"

@@ -179,11 +179,11 @@ def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_sourc
         poll = LastPoll(status)
         return list(candidate_problems(OTHER, poll, state, 1))
 
-    for log in ("", "0-1-5"):
+    for log, command in (("", "`kingbus replicas add"), ("0-1-5", "`kingbus candidates add")):
         (problem,) = problems(MARIADB, log)
-        assert " --replace`" in problem
+        assert command in problem
     assert problems(MARIADB, sources={"2": ["server_id:2", str(OTHER)]}) == []
-    assert "candidates add" not in "".join(problems(replace(MARIADB, upstream=Upstream("n1", 3307, "repl"))))
+    assert " add" not in "".join(problems(replace(MARIADB, upstream=Upstream("n1", 3307, "repl"))))
 
 
 def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():
