@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
+from contextlib import closing
+from types import SimpleNamespace
+
 import pytest
 
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.connection import read_user
+from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
+from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
+from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
 
 SECRETS = {
     "moco": {"REPL_PASSWORD": b"reading", "ADMIN": b"boss", "ADMIN_PASSWORD": b"managing", "ROOT": b"root's"},
@@ -47,3 +55,18 @@ def test_files_have_only_the_named_keys_and_convert_back_unchanged(tmp_path):
 def test_missing_key_is_named():
     with pytest.raises(ConfigError, match=r"(?s)Secret moco.*expected the key REPL_PASSWORD"):
         kubernetes.files_of(CLUSTER, lambda _: {}, (10, 11))
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_pods_have_the_admin_password_without_failover_only_with_a_kept_service(tmp_path, is_kept):
+    failover = SOURCE["failover"] | {"mode": "Off"} | ({"keepService": True} if is_kept else {})
+    cluster = CLUSTER | {"spec": {"source": SOURCE | {"failover": failover}}}
+    mounted = {"source/password": b"reading"} | ({"source-admin/password": b"managing"} if is_kept else {})
+    report = json.dumps([{name: hashlib.sha256(value).hexdigest() for name, value in mounted.items()}, ""])
+    secrets = SimpleNamespace(values=read_secret)
+    with closing(SpecFiles(tmp_path, cluster, secrets, (10, 11))) as files:
+        pods = MountedFiles(SimpleNamespace(run=lambda *_: report), secrets, files, Observer())
+        assert pods.are_current({"orders-0": True})
+        files.set(files.config.source.password_file, b"new")
+        pods = MountedFiles(SimpleNamespace(run=lambda *_: report), secrets, files, Observer())
+        assert not pods.are_current({"orders-0": True})

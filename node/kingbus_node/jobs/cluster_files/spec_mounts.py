@@ -39,8 +39,6 @@ class MountedFiles:
         named = {"source/password": source.password_file, "source-admin/password": source.failover.admin_password_file}
         passwords = secrets.values(users_secret(files.cluster)) if "usersSecretRef" in access else {}
         contents: dict[str, bytes | None] = {f"{USERS_DIRECTORY}/{key}": value for key, value in passwords.items()}
-        if source.failover.mode == "off":
-            del named["source-admin/password"]
         contents |= {name: files.read(file) for name, file in named.items() if file}
         for user in (one for one in access.get("users", ()) if "queryAs" in one):
             reference = user["queryAs"]["passwordSecretRef"]
