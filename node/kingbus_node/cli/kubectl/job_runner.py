@@ -142,7 +142,7 @@ class JobRunner:
                 is_read = self._print_log(pod["metadata"]["name"], ending, output, is_final=bool(ended))
                 if ended and (is_read or ended["exitCode"] >= 128):  # the log of an evicted pod is gone
                     break
-                if ended:
+                if ended and self._pod():  # otherwise the Job was deleted
                     raise KubectlError(f"cannot read the Job's log: see `{self._hint('logs')}`")
                 time.sleep(_POLL_INTERVAL)
                 if not (pod := self._pod()) or (pod["status"]["phase"] == "Failed" and "terminated" not in _state(pod)):
