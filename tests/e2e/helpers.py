@@ -37,7 +37,7 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig, number
 
 CHART = ROOT / "deploy" / "helm" / "kingbus"
-DOCUMENT = ROOT / "docs" / "tutorials" / "kubernetes.md"
+DOCUMENT = ROOT / "docs" / "tasks" / "kubernetes-set-up-a-cluster.md"
 SYSTEM_NAMESPACE = "kingbus-system"
 READER, PASSWORD = "reader", "reading"
 T = TypeVar("T")
@@ -86,7 +86,7 @@ def delete_namespace(name: str) -> None:
 
 
 def documented_manifest() -> Json:
-    """Return the BinlogCluster manifest of docs/tutorials/kubernetes.md."""
+    """Return the BinlogCluster manifest of `DOCUMENT`."""
     for block in re.findall(r"```yaml\n(.*?)```", DOCUMENT.read_text(), re.DOTALL):
         found = yaml.safe_load(block)
         if isinstance(found, dict) and found.get("kind") == "BinlogCluster":

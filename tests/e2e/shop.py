@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -26,16 +26,21 @@ SCHEMA = (
 
 
 class Shop:
-    """The servers of mysql.yaml, by their pods' names, and a user's shell in their namespace."""
+    """The servers of the StatefulSet `mysql`, by their pods' names, and a user's shell in their namespace."""
 
     def __init__(self, stage: Sandbox, directory: Path) -> None:
         self.stage, self.directory = stage, directory
         self.shell = KubeShell(kubectl("config", "view", "--raw", "--flatten"), directory, stage.namespace)
+
+    def start(self) -> Shop:
+        """Start the servers of mysql.yaml, and give the user their client and their login."""
+        directory = self.directory
         (directory / "bin/mysql").symlink_to(ensure("mysql-8.4").server.with_name("mysql"))
         (directory / ".my.cnf").write_text("[client]\nuser = root\n")
         manifests = Path(__file__).with_name("mysql.yaml").read_text().replace("mysql:8.4", MYSQL_IMAGE)
         self.kubectl("apply", "-f", "-", text=manifests)
         self.wait_for_servers()
+        return self
 
     def kubectl(self, *arguments: str, text: str | None = None) -> str:
         return kubectl("-n", self.stage.namespace, *arguments, text=text)
@@ -45,16 +50,15 @@ class Shop:
 
     def sql(self, pod: str, *statements: str) -> str:
         """Run statements, and return the output of `mysql -N`. Raises KubectlError."""
-        client = "mysql", "-h127.0.0.1", "-uroot", "-N", "-e", "; ".join(statements)
-        return self.kubectl("exec", pod, "-c", "mysql", "--", *client).strip()
+        client = 'MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysql -h127.0.0.1 -uroot -Ne "$0"'
+        return self.kubectl("exec", pod, "-c", "mysql", "--", "sh", "-c", client, "; ".join(statements)).strip()
 
     def data(self, pod: str) -> list[str]:
         return self.sql(pod, f"CHECKSUM TABLE {TABLE}", "SELECT @@gtid_executed").splitlines()
 
-    def lost_commits(self, ledger: Ledger, pod: str) -> list[str]:
-        confirmed = ledger.confirmed
+    def lost_commits(self, confirmed: Mapping[int, int], pod: str) -> list[str]:
         rows = self.sql(pod, f"SELECT list, MAX(entry), COUNT(*) FROM {TABLE} GROUP BY list").splitlines()
-        return ledger.compare(confirmed, [tuple(map(int, row.split())) for row in rows])
+        return Ledger.compare(confirmed, [tuple(map(int, row.split())) for row in rows])
 
     def source(self) -> str:
         return str(dig(self.stage.status(), "source", "endpoint")).partition(".")[0]
@@ -89,9 +93,9 @@ class Shop:
 class Application:
     """Clients that write through the source's Service."""
 
-    def __init__(self, stage: Sandbox) -> None:
+    def __init__(self, stage: Sandbox, user: str = "app") -> None:
         self._stage = stage
-        self.ledger = Ledger(3306, "app", clients=4, host=f"{stage.name}-source.{stage.namespace}.svc", pause=0.02)
+        self.ledger = Ledger(3306, user, clients=4, host=f"{stage.name}-source.{stage.namespace}.svc", pause=0.02)
 
     def wait_writing(self) -> None:
         before = self.ledger.progress

@@ -21,7 +21,7 @@ def test_documented_manifest_creates_cluster_that_serves_replicas(
     assert stage.condition("Ready")["status"] == "True"
     # The phase "Running" describes the pods; the leader may still be connecting to the source.
     stage.wait(lambda: stage.condition("SourceConnected").get("status") == "True", "the source to be connected")
-    stage.watch("docs/tutorials/kubernetes.md", "## Check the cluster")
+    stage.watch("docs/tasks/kubernetes-set-up-a-cluster.md", "## Check the result")
     assert leader in stage.pod_names()
     stage.add_replica()
     stage.add_replica("orders-replicas")

@@ -25,7 +25,7 @@ def shop(empty: Sandbox, release: Release, image: str, tmp_path: Path) -> Iterat
     """The operator is not installed, because the README does that."""
     release.uninstall()
     try:
-        yield Shop(empty, tmp_path)
+        yield Shop(empty, tmp_path).start()
     finally:
         release.install(image)
 
@@ -48,7 +48,7 @@ def test_readme_cluster_heals_after_a_crash_and_a_drain(shop: Shop, image: str, 
         application.wait_writing()
 
     source = shop.source()
-    assert shop.lost_commits(ledger, source) == []
+    assert shop.lost_commits(ledger.confirmed, source) == []
     replica = ({"mysql-1", "mysql-2"} - {source}).pop()
     shop.stage.wait(lambda: shop.data(replica) == shop.data(source), "equal rows and GTIDs")
 

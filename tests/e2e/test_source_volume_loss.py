@@ -17,7 +17,7 @@ from kingbus_operator.planning.observed import dig
 
 @pytest.mark.timeout(1500)
 def test_source_that_returns_empty_gets_no_commit(empty: Sandbox, machine: Machine, tmp_path: Path) -> None:
-    shop = Shop(empty, tmp_path)
+    shop = Shop(empty, tmp_path).start()
     shop.sql("mysql-0", *SCHEMA)
     # Manual at first, so that the empty server is up before any failover, however slow this machine is.
     shop.shell.run("kubectl kingbus source prepare mysql-0.mysql --candidate mysql-1.mysql --failover manual -c orders")
@@ -54,7 +54,7 @@ def test_source_that_returns_empty_gets_no_commit(empty: Sandbox, machine: Machi
     note_route()
     assert routed & {stranger, successor} == {successor}
     assert shop.sql("mysql-0", f"SELECT COUNT(*) FROM {TABLE}") == "0"
-    assert shop.lost_commits(ledger, "mysql-1") == []
+    assert shop.lost_commits(ledger.confirmed, "mysql-1") == []
 
     command = "kubectl kingbus candidates add mysql-0.mysql:3306 --replace"
     assert f"`{command}`" in str(empty.condition("Protected").get("message"))

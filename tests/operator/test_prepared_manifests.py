@@ -28,7 +28,7 @@ from kingbus_operator.api.types import Cluster
 from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import node_config
 
-TUTORIAL = "docs/tutorials/kubernetes.md", "## Create a cluster"
+TUTORIAL = "docs/tasks/kubernetes-set-up-a-cluster.md", "## 1. Create a cluster"
 MANIFEST = "cluster/kubernetes/binlogcluster.yaml"
 
 

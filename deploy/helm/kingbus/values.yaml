@@ -104,7 +104,7 @@ dashboard:
 extraEnv: []
 extraArgs: []
 
-# An example cluster, which is deleted with the release. Create its Secrets yourself (docs/tutorials/kubernetes.md).
+# An example cluster, which is deleted with the release. Create its Secrets yourself (docs/tasks/kubernetes-set-up-a-cluster.md).
 exampleCluster:
   create: false
   name: orders
