@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import click
 import pytest
+from support.commands import run
 from support.kube.api import Namespace, minimal_cluster, with_field
 from support.kube.binaries import kubernetes
 from support.kube.control_plane import kubeconfig
 
 from kingbus_node.cli.kubectl.job_runner import JobRunner, call
 from kingbus_node.cli.kubectl.manifest import build_job
+from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Cluster
 from kingbus_operator.build.common import Certificates, Inputs, selector
 from kingbus_operator.build.statefulset import statefulset
 
 
-def test_job_has_the_archive_and_owns_the_login(namespace: Namespace, tmp_path: Path) -> None:
+def test_job_has_the_archive_and_owns_the_login(namespace: Namespace, tmp_path: Path, capsys) -> None:
     (tmp_path / "kubeconfig").write_text(kubeconfig(namespace.plane.admin))
     kubectl = [str(kubernetes() / "kubectl"), f"--kubeconfig={tmp_path}/kubeconfig", f"--namespace={namespace.name}"]
     kubectl.append(f"--cache-dir={tmp_path}/cache")
@@ -46,3 +49,17 @@ def test_job_has_the_archive_and_owns_the_login(namespace: Namespace, tmp_path: 
     for image, key in (("another", words), ("kingbus", ["backup"])):
         with pytest.raises(click.ClickException, match="another image or command"):
             JobRunner(kubectl, "job").find(image, key)
+
+    # The permissions in the manual have neither `list` nor `watch`.
+    call(kubectl, "create", "role", "dba", "--verb=get,delete", "--resource=jobs")
+    call(kubectl, "create", "rolebinding", "dba", "--role=dba", "--user=dba")
+    as_dba = [*kubectl, "--as=dba"]
+    wait_until(lambda: not run(*as_dba, "auth", "can-i", "delete", "jobs", check=False).returncode, 60, "the role")
+    with ThreadPoolExecutor() as threads:
+        deleting = threads.submit(JobRunner(as_dba, "job").delete)
+        wait_until(lambda: "deletionTimestamp" in call(kubectl, "get", "job", "job")["metadata"], 60, "the deletion")
+        assert not deleting.done()
+        # This API server has no garbage collector.
+        call(kubectl, "patch", "job", "job", "--type=merge", '--patch={"metadata": {"finalizers": null}}')
+        deleting.result()
+    assert capsys.readouterr().err == ""

@@ -20,10 +20,12 @@ from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json
 from kingbus_node.cli.output import printable
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.waiting import wait_until
 
 _KEPT_SECONDS: Final = 3600  # for which a Job that ended unseen keeps its result, and its login
 _DEADLINE: Final = 7 * 86400  # ends a Job that can never finish, and with it the login
 _START_TIMEOUT: Final = 300.0  # an autoscaler may have to add a host
+_DELETE_TIMEOUT: Final = 90.0
 _POLL_INTERVAL: Final = 1.0
 _HOPELESS: Final = (
     "ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "CreateContainerConfigError",
@@ -165,11 +167,15 @@ class JobRunner:
 
     def delete(self) -> None:
         """Delete the Job, and wait until Kubernetes has deleted its pod and its Secret."""
-        command = [*self._kubectl, "delete", "job", self.name, "--ignore-not-found", "--cascade=foreground"]
-        self._job = {}
-        done = subprocess.run([*command, "--timeout=90s"], capture_output=True, text=True, check=False)
-        if done.returncode:
-            print_error(f"Warning: the Job {self.name} is not deleted yet: {printable(done.stderr.strip())}")
+        job, self._job = ("job", self.name, "--ignore-not-found"), {}
+        command = [*self._kubectl, "delete", *job, "--cascade=foreground", "--wait=false"]  # waiting would need `watch`
+        try:
+            if (done := subprocess.run(command, capture_output=True, text=True, check=False)).returncode:
+                raise KubectlError(printable(done.stderr.strip()))
+            if not wait_until(lambda: not call(self._kubectl, "get", *job), _DELETE_TIMEOUT, _POLL_INTERVAL):
+                raise KubectlError("its pod is still there")
+        except KubectlError as error:
+            print_error(f"Warning: the Job {self.name} is not deleted yet: {error.message}")
 
     def _hint(self, verb: str) -> str:
         return shlex.join([*self._kubectl, verb, f"job/{self.name}"])
