@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -244,3 +245,12 @@ def test_plugin_options_and_unsupported_list_match_the_cli() -> None:
     for path, command in there.items():
         if path not in UNSUPPORTED:
             assert ours.isdisjoint(name for one in command.params for name in one.opts), path
+
+
+def test_port_forward_ends_with_a_killed_plugin(tmp_path: Path) -> None:
+    os.mkfifo(held := tmp_path / "held")
+    script = "import sys, time; from kingbus_node.cli.kubectl.port_forward import start_forward as start; "
+    script += "forward = start(['sh', '-c', 'exec sleep 600 >\"$0\"', sys.argv[1]]); time.sleep(600)"
+    with subprocess.Popen([sys.executable, "-c", script, held]) as plugin, held.open() as pipe:
+        plugin.kill()
+        assert select.select([pipe], [], [], 60)[0], "the forward still runs"

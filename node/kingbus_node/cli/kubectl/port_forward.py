@@ -8,9 +8,23 @@ import re
 import subprocess
 import threading
 from collections.abc import Sequence
-from typing import IO
+from typing import IO, Final
 
 from kingbus_node.util.addresses import Address, is_ip_address
+
+_WHILE_INPUT_IS_OPEN: Final = 'exec 3<&0; { read _ <&3; kill $$; } >/dev/null 2>&1 & exec "$@" </dev/null 3<&-'
+
+
+def start_forward(command: Sequence[str]) -> subprocess.Popen[str]:
+    """Start kubectl so that it ends with this process, even after SIGKILL: a server trusts its port as local."""
+    shell = ["/bin/sh", "-c", _WHILE_INPUT_IS_OPEN, "sh", *command]
+    return subprocess.Popen(shell, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+
+def _stop(process: subprocess.Popen[str]) -> None:
+    assert process.stdin is not None
+    process.stdin.close()
+    process.wait()
 
 
 def forwarded_port(output: IO[str]) -> int:
@@ -47,12 +61,10 @@ class AdminForward:
         self.port()
 
     def close(self) -> None:
-        self._process.terminate()
-        self._process.wait()
+        _stop(self._process)
 
     def _start(self) -> subprocess.Popen[str]:
-        command = [*self._command, f"{self._port or ''}:8080"]
-        return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        return start_forward([*self._command, f"{self._port or ''}:8080"])
 
 
 class ServerRoutes:
@@ -75,7 +87,7 @@ class ServerRoutes:
         if not (target := self._target(server.host)):
             return server
         command = [*self._kubectl, "port-forward", "--address=127.0.0.1", *target, f":{server.port}"]
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        process = start_forward(command)
         self._forwards = [*(one for one in self._forwards if one.poll() is None), process]
         assert process.stdout is not None
         try:
@@ -85,8 +97,7 @@ class ServerRoutes:
 
     def close(self) -> None:
         for process in self._forwards:
-            process.terminate()
-            process.wait()
+            _stop(process)
 
 
 def find_target(kubectl: Sequence[str], host: str) -> list[str]:
