@@ -161,3 +161,13 @@ def test_rotation_is_resumed_from_the_cluster_and_spares_owned_secrets(orders: O
         with pytest.raises(OperationError, match="Secret users belongs to Vault main"):
             rollout.apply()
     assert orders.state() == before | {"source": {"username": b"kingbus", "password": b"second"}}
+
+
+def test_refusal_names_the_secret_instead_of_its_temporary_file(orders: Orders) -> None:
+    def refuse() -> None:
+        with orders.open() as rollout:
+            files = rollout.files
+            raise OperationError(f"correct {files.home / files.config.source.password_file}. Then go on")
+
+    with pytest.raises(OperationError, match=r"^correct the key password of Secret source\. Then go on$"):
+        refuse()

@@ -155,6 +155,7 @@ def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
         assert "the database shop, with 1 table\n" in failing(reader, f"{replace} </dev/null", 1)
         assert db3.sql("SELECT User FROM mysql.user WHERE User LIKE 'kingbus%'") == []
         assert (db3.value("SELECT a FROM shop.t"), len(source_settings(reader).servers)) == (10**9, 2)
+        db3.sql("CREATE USER kingbus IDENTIFIED BY 'from before a rotation'")
         with supervised(db3):  # from here on, the leader must not rejoin a server that the test has detached
             assert "gets a copy of" in reader.type(f"{replace} --yes --rejoin manual")
     for server in (db2, db3):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -61,8 +62,13 @@ class SpecRollout:
         cluster, self._secrets = self._kubectl.get("binlogcluster", self._name), Secrets(self._kubectl)
         with tempfile.TemporaryDirectory(prefix="kubectl-kingbus-") as links:
             self.files = SpecFiles(Path(links), cluster, self._secrets, server_ids, self._check_users)
-            with contextlib.closing(self.files):
-                yield self.files
+            with contextlib.closing(self.files) as files:
+                try:
+                    yield files
+                except OperationError as error:  # its reader could not find a temporary file
+                    paths = re.escape(links) + r"/[-./\w]*\w"
+                    error.args = (re.sub(paths, lambda path: files.describe(Path(path[0])), str(error)),)
+                    raise
 
     @contextlib.contextmanager
     def open(self, directory: Path, client: AdminClient, observer: Observer) -> Iterator[SpecRollout]:

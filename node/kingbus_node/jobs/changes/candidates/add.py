@@ -121,7 +121,7 @@ class _Addition:
                 replacement.confirm(self._context.confirm)
             if needs_fill and not self._context.dry_run:
                 if contents is not _Contents.HALF_FILLED:
-                    first = self._prepare(lists_candidates=False, replaces_data=replacement is not None)
+                    first = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)
                     self._files.reread()
                     if first.awaits_gtids or first.servers[1].has_work:
                         return _stopped(first)
@@ -131,10 +131,11 @@ class _Addition:
         if fill is not None and not self._context.dry_run:
             self._fill(fill, self._observer)
         # Also after a fill, which has replaced the server's accounts with those of a copy.
-        result = self._prepare(lists_candidates=True, replaces_data=replacement is not None and self._context.dry_run)
+        is_unfilled = needs_fill and self._context.dry_run
+        result = self._prepare(lists_candidates=True, replaces_data=is_unfilled and self._request.replaces_data)
         if result.awaits_gtids or result.servers[1].option_lines:
             return _stopped(result)
-        if needs_fill and self._context.dry_run:  # its script prepares the server only once
+        if is_unfilled:  # its script prepares the server only once
             self._preview_fill(fill if replacement is None else None)
         # It names the nodes that the user must restart, and on every run those whose release cannot tell.
         awaits_user = self._deployment.apply()

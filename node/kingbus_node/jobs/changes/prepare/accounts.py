@@ -52,17 +52,22 @@ def generate_password(servers: Iterable[Mapping[str, str]]) -> bytes:
     return (secrets.choice(string.ascii_letters) + "".join(characters)).encode()  # a dash would look like an option
 
 
-def plan_accounts(server: ServerPlan, accounts: Iterable[NodeAccount], *, failover: bool) -> dict[str, list[str]]:
+def plan_accounts(
+    server: ServerPlan, accounts: Iterable[NodeAccount], *, failover: bool, resets_passwords: bool = False
+) -> dict[str, list[str]]:
     """Return the statements that create the accounts or complete their privileges, by the user that needs any. Raises
-    OperationError if one exists with another password, or if the DBA's account could not run the statements.
+    OperationError if the DBA's account could not run them, or without `resets_passwords` if one has another password.
     """
     session = server.session
     planned: dict[str, list[str]] = {}
     to_grant: list[str] = []
     for account in accounts:
-        host, grants = find_account(session, account)
+        outdated = _outdated_host(session, account) if resets_passwords else None
+        host, grants = (outdated, Grants(granted=(), revoked=())) if outdated else find_account(session, account)
         name = f"{quote(account.user)}@{quote(host or '%')}"
         statements = [create_user(server, account, name)] if host is None else []
+        if outdated:
+            statements.append(create_user(server, account, name).replace("CREATE", "ALTER", 1))
         if missing := grants.missing(dict.fromkeys(node_privileges(server.dialect, account, failover=failover))):
             statements.append(f"GRANT {', '.join(missing)} ON *.* TO {name}")
             to_grant += missing
@@ -144,6 +149,16 @@ def _existing_host(session: DbaSession, account: NodeAccount) -> str | None:
         "file, or choose another name with --user or --admin-user",
         Reason.ACCOUNT,
     )
+
+
+def _outdated_host(session: DbaSession, account: NodeAccount) -> str | None:
+    """Return the host part of the account, if it is the only one of its name, and has another password."""
+    try:
+        _existing_host(session, account)
+    except OperationError as error:
+        if error.reason is Reason.ACCOUNT and len(hosts := account_hosts(session, account.user)) == 1:
+            return hosts[0]
+    return None
 
 
 def refuse_anonymous_account(session: DbaSession, account: NodeAccount) -> None:

@@ -330,7 +330,8 @@ class _Preparation:
         self, server: ServerPlan, reader: NodeAccount, admin: NodeAccount
     ) -> dict[str, list[str]]:
         with naming(server.address):
-            return plan_accounts(server, dict.fromkeys((reader, admin)), failover=True)
+            accounts = dict.fromkeys((reader, admin))
+            return plan_accounts(server, accounts, failover=True, resets_passwords=self._is_replaced(server))
 
     def _plan_keys(
         self, files: ClusterFiles, keys: Mapping[Address, str], reader: NodeAccount, admin: NodeAccount | None
