@@ -111,7 +111,7 @@ def locked(directory: Path) -> Iterator[None]:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise OperationError(
-                f"another kingbus command is working on {directory}. Wait until it has finished", Reason.BUSY
+                f"another kingbus command is using the directory {directory}. Wait until it has finished", Reason.BUSY
             ) from error
         _LOCKED.add(path)
         yield
