@@ -346,8 +346,7 @@ class Failover(Model):
         default=None,
         ge=1,
         description="Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates can "
-        "change, and a public key can be removed, only together with a higher number, so that an outdated manifest is "
-        "refused.",
+        "change only together with a higher number, so that an outdated manifest is refused.",
     )
     after: Duration = Field(
         default="10s", description="How long the source must be unreachable before automatic failover starts."
@@ -362,6 +361,11 @@ class Failover(Model):
         description="Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has no errant "
         "transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin rewind`. Images of "
         "earlier releases accept only Manual.",
+    )
+    keep_keys: bool | None = Field(
+        default=None,
+        description="Set by `kubectl kingbus candidates` when it adds a public key. Removing one of source.publicKeys "
+        "then needs a higher revision too.",
     )
     keep_service: bool | None = Field(
         default=None,
@@ -382,12 +386,17 @@ class Source(Model):
         Rule(
             "!has(oldSelf.failover.revision) || "
             "(has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || "
-            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates && "
-            "(!has(oldSelf.publicKeys) || "
-            "oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)))",
+            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)",
             "this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and "
-            "source.publicKeys from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise "
-            "failover.revision",
+            "source.publicKeys from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision",
+            "failover",
+        ),
+        Rule(
+            "!has(oldSelf.failover.keepKeys) || !oldSelf.failover.keepKeys || !has(oldSelf.failover.revision) || "
+            "(has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || "
+            "!has(oldSelf.publicKeys) || oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)",
+            "this would undo `kubectl kingbus candidates`: copy source.failover and source.publicKeys from "
+            "`kubectl get blc -o yaml`. To remove a key, also raise failover.revision",
             "failover",
         ),
         Rule(

@@ -395,8 +395,7 @@ spec:
                             fieldPath: .host
                       revision:
                         description: Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates
-                          can change, and a public key can be removed, only together with a higher number, so that an outdated
-                          manifest is refused.
+                          can change only together with a higher number, so that an outdated manifest is refused.
                         type: integer
                         minimum: 1
                         format: int64
@@ -422,6 +421,10 @@ spec:
                         - Clean
                         - Rewind
                         default: Manual
+                      keepKeys:
+                        description: Set by `kubectl kingbus candidates` when it adds a public key. Removing one of source.publicKeys
+                          then needs a higher revision too.
+                        type: boolean
                       keepService:
                         description: 'With mode Off: the Service <name>-source goes on leading to the source, which the leader
                           polls but does not change. Set by `kubectl kingbus failover off`, so that no pod restarts.'
@@ -477,10 +480,15 @@ spec:
                 - credentialsSecretRef
                 x-kubernetes-validations:
                 - rule: '!has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)
-                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates &&
-                    (!has(oldSelf.publicKeys) || oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)))'
+                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)'
                   message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
-                    from `kubectl get blc -o yaml`. To change the servers or remove a key, also raise failover.revision'
+                    from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision'
+                  fieldPath: .failover
+                - rule: '!has(oldSelf.failover.keepKeys) || !oldSelf.failover.keepKeys || !has(oldSelf.failover.revision)
+                    || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || !has(oldSelf.publicKeys)
+                    || oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)'
+                  message: 'this would undo `kubectl kingbus candidates`: copy source.failover and source.publicKeys from
+                    `kubectl get blc -o yaml`. To remove a key, also raise failover.revision'
                   fieldPath: .failover
                 - rule: '!has(oldSelf.failover.keepService) || oldSelf.failover.mode != ''Off'' || self.failover.mode == ''Off''
                     || !has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)'

@@ -256,6 +256,7 @@ def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecr
     if _new_keys(keys, _trusted_keys(source, read_secret)):
         listed = source.get("publicKeys", [])  # as they are written: the API server compares the text
         changed["publicKeys"] = listed + _new_keys(keys, "\n".join(listed).encode())
+        failover["keepKeys"] = True
     if changed != source:
         failover["revision"] = failover.get("revision", 0) + 1
     return changed
@@ -304,7 +305,7 @@ def copy_changes(
 
 def _copy_source(source: Document, own: Document, running: ClusterFiles, local: ClusterFiles) -> None:
     own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
-    failover, copied = own.setdefault("failover", {}), ("candidates", "revision", "adminSecretRef")
+    failover, copied = own.setdefault("failover", {}), ("candidates", "revision", "keepKeys", "adminSecretRef")
     failover |= {key: value for key, value in source["failover"].items() if key in copied}
     _set_modes(failover, running.config.source)
     if source.get("semiSync", True) != own.get("semiSync", True):
