@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final
@@ -13,6 +14,7 @@ from kingbus_node.jobs.cluster_files.files import USERS, ClusterFiles, Document,
 from kingbus_node.jobs.cluster_files.kubernetes import TOKEN, USERS_DIRECTORY
 from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets, revision_of
 from kingbus_node.jobs.cluster_files.spec_users import password_key, user_of
+from kingbus_node.util.memory_file import create_memory_file
 from kingbus_node.util.rotating import is_companion
 from kingbus_node.util.text_files import decode_text
 from kingbus_node.util.yaml_text import parse_yaml
@@ -52,10 +54,10 @@ class SpecFiles(ClusterFiles):
             os.close(descriptor)
 
     def _put(self, path: Path, content: bytes) -> None:
-        if not hasattr(os, "memfd_create"):  # only Linux has it
+        if sys.platform != "linux":  # no other system has files in memory
             write_private(path, content)
             return
-        self._descriptors.append(descriptor := os.memfd_create(f"kingbus-{len(self._descriptors)}"))
+        self._descriptors.append(descriptor := create_memory_file(f"kingbus-{len(self._descriptors)}"))
         path.unlink(missing_ok=True)
         path.symlink_to(Path("/proc/self/fd").resolve() / str(descriptor))
         path.write_bytes(content)
