@@ -371,7 +371,10 @@ def test_unrelated_server_is_left_unchanged(begin: Callable[..., FailoverEnv], p
     managed = dict(stage.settings)
     named = dict(managed["failover"])  # type: ignore[call-overload]
     stage.restart_with(**managed | {"failover": named | {"candidates": [f"127.0.0.1:{unrelated.port}"]}})
-    wait_until(lambda: "would start unfenced" in str(stage.view()), 90, "a look at it", found=lambda: str(stage.view()))
+    verdicts = "would start unfenced", "has none of this cluster"  # before the log has a transaction, and after
+    wait_until(
+        lambda: any(one in str(stage.view()) for one in verdicts), 90, "a look at it", found=lambda: str(stage.view())
+    )
     stage.wait_source()
     time.sleep(2)  # time for an unwanted change to happen
     assert unrelated.sql("SELECT @@read_only, @@init_connect, @@rpl_semi_sync_master_enabled") == [(0, "", 0)]
