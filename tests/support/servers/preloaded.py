@@ -1,9 +1,8 @@
 """Starts nodes by forking a process that has already imported their code.
 
 Imports are most of what a node's start costs, and the suite starts several hundred. A forked node is still a process
-of its own that runs the real command line, and so is its first archive process or, without an archive, its first
-serve process. Only their `/proc` entries and their resident memory differ: tests that look at those carry the marker
-`exec_nodes`.
+of its own that runs the real command line, and so is its first serve process. Only their `/proc` entries and their
+resident memory differ: tests that look at those carry the marker `exec_nodes`.
 """
 
 from __future__ import annotations
@@ -23,12 +22,9 @@ from support.servers.spare_child import fork_spare, run_module
 
 _PYTHON = [sys.executable, "-m"]
 _SERVE_PROCESS = "kingbus_node.serve.worker"
-_ARCHIVE_PROCESS = "kingbus_node.archive.worker"
 _PYTHONPATH = os.environ.get("PYTHONPATH")
 _CONTEXT = multiprocessing.get_context("forkserver")
-_CONTEXT.set_forkserver_preload(
-    ["kingbus_node.cli", "kingbus_node.node", "kingbus_node.util.pki", _SERVE_PROCESS, _ARCHIVE_PROCESS]
-)
+_CONTEXT.set_forkserver_preload(["kingbus_node.cli", "kingbus_node.node", "kingbus_node.util.pki", _SERVE_PROCESS])
 _POLLING = threading.Lock()  # multiprocessing reports a wrong exit code if two threads poll at once
 
 
@@ -85,6 +81,6 @@ def _run(arguments, environment, log):
     os.environ.update(environment)
     os.setsid()
     # Tests expect the archive process to be up when the node is ready, so there the serve process gets no head start.
-    has_archive = "\narchive:" in "\n" + Path(arguments[-1]).read_text()
-    fork_spare(_ARCHIVE_PROCESS if has_archive else _SERVE_PROCESS)
+    if "\narchive:" not in "\n" + Path(arguments[-1]).read_text():
+        fork_spare(_SERVE_PROCESS)
     run_module(arguments)
