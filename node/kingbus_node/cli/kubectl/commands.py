@@ -46,7 +46,7 @@ UNSUPPORTED: Final[Mapping[str, str]] = {
 
 
 class Needs(NamedTuple):
-    """What a command needs besides the admin API. On this machine, it also gets routes to the servers."""
+    """A command's requirements besides the admin API. On this machine, it also gets routes to the servers."""
 
     spec: bool = False  # it changes the BinlogCluster in the place of a cluster's directory
     node: bool = False  # it points a server at the cluster, so --node defaults to the replicas' Service
