@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.locks import StatementLock, get_lock
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges, missing_privileges
@@ -55,7 +56,13 @@ class DbaSession(Executor):
         unlogged = "" if job & (Job.ATTACH | Job.UNDO) else ", sql_log_bin = 0"
         self._unshown = [f"SET SESSION sql_mode = ''{unlogged}"]  # what the shown statements depend on
         self._assumed: dict[str, str] = {}
+        self._statement_locks: dict[str, StatementLock] = {}
         self._connect(login)
+
+    def close(self) -> None:
+        while self._statement_locks:
+            self._statement_locks.popitem()[1].release()
+        super().close()
 
     def reconnect(self, login: Login) -> None:
         """Log in again, as after a restart of the server. The new connection has no lock."""
@@ -141,13 +148,46 @@ class DbaSession(Executor):
         No server with `PROVISION_LOCK` is promoted, so a command that leaves the data alone names another lock.
         """
         is_free = f"(IS_FREE_LOCK('{PROVISION_LOCK}') OR IS_USED_LOCK('{PROVISION_LOCK}') = CONNECTION_ID())"
-        if self.value(f"SELECT GET_LOCK('{name}', {seconds})") != "1" or self.value(f"SELECT {is_free}") != "1":
+        is_locked, others = get_lock(self, name, seconds), []
+        if is_locked is None:
+            substitute = self._statement_lock(name)
+            is_locked, others = substitute.acquire(seconds, self.tick), substitute.holders()
+        if not is_locked or self.value(f"SELECT {is_free}") != "1":
             holder = self.value(f"SELECT COALESCE(IS_USED_LOCK('{PROVISION_LOCK}'), IS_USED_LOCK('{name}'))")
+            holder = holder or str(min(others, default=""))
             raise OperationError(
                 f"another Kingbus command is working on {self.address}, as connection {holder}. Wait for it, or if "
                 f"its machine is gone, run KILL {holder}",
                 Reason.BUSY,
             )
+
+    def _statement_lock(self, name: str) -> StatementLock:
+        if name == PROVISION_LOCK:  # the nodes and the connections of a load look for the named lock itself
+            raise OperationError(
+                f"{self.address} forbids GET_LOCK, as a member of a Galera cluster may, and this command needs it on "
+                "the server that it changes. Use a server outside the group",
+                Reason.IN_USE,
+            )
+        if not self.grants.has("PROCESS"):
+            raise OperationError(
+                f"{self.address} forbids GET_LOCK, so {self.login.user} needs PROCESS to see other Kingbus commands. "
+                f"Use another account, or as an administrator run: {self.grants.statement(['PROCESS'])};",
+                Reason.PRIVILEGES,
+            )
+        new = StatementLock(self.connection, lambda: self.login.connect(self.address), name)
+        return self._statement_locks.setdefault(name, new)
+
+    def run_locked(self, statement: str, timeout: float) -> None:
+        """Run a statement that must not outlast the session's `lock`, such as a commit. Also raises OperationError."""
+        for lock in self._statement_locks.values():  # a named lock ends only with the session
+            if not lock.is_held():
+                raise OperationError(
+                    f"the connection that held this command's lock on {self.address} was ended. Run the same command "
+                    "again to continue",
+                    Reason.BUSY,
+                )
+            statement = lock.prefix + statement
+        self.run(statement, timeout=timeout)
 
     def lock_for_changes(self) -> None:
         """`lock` the server, except in a dry run, which must not keep it from being promoted."""

@@ -7,21 +7,19 @@ import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from pymysql.constants import ER
-
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.locks import get_lock
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
-from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.group import read_group
 from kingbus_node.dbserver.facts.management import read_management
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
 
 _LOCK: Final = "kingbus_prepare"
-_NO_USER_LOCKS: Final = (ER.NOT_SUPPORTED_YET, ER.UNKNOWN_ERROR)  # some Galera releases, and PXC's strict mode
 _WITHOUT_FAILOVER: Final = "leave out --candidate and --failover, and source.failover in kingbus.yaml"
 
 
@@ -95,12 +93,9 @@ def _log_in(login: Login, address: Address, observer: Observer, *, failover: boo
 
 
 def _lock(session: DbaSession, mark: str) -> None:
-    try:
-        is_new = session.value(f"SELECT GET_LOCK('{mark}', 0)") == "1"
-    except QueryError as error:
-        if error.code in _NO_USER_LOCKS and read_group(session) is not None:
-            return  # a group has no candidates, and no other Kingbus command changes its members
-        raise
-    if not is_new:
+    is_new = get_lock(session, mark, 0)
+    if is_new is None and read_group(session) is not None:
+        return  # a group has no candidates, and no other Kingbus command changes its members
+    if is_new is False:
         raise OperationError(f"{session.address} is a server that was already named. Name each once", Reason.IN_USE)
     session.lock(name=_LOCK)

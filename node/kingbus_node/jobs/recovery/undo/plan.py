@@ -180,7 +180,7 @@ class UndoPlan:
         self._session.run(_CHECK_GUARD)
         for statements in in_groups((f"SAVEPOINT {name}; RELEASE SAVEPOINT {name}" for name in names), 500):
             self._session.run(*statements)
-        self._session.run(_COMMIT, timeout=_END_TIMEOUT)
+        self._session.run_locked(_COMMIT, _END_TIMEOUT)
         self._has_traced = True
         if has_written:  # or the server has logged nothing
             self._unrecorded = {}
