@@ -31,6 +31,7 @@ from kingbus_node.jobs.copies.own_extensions import register_again
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.proof import compare_load, leave_unproven
 from kingbus_node.jobs.copies.report import FillReport, Proof
+from kingbus_node.jobs.copies.skipped import FORGET_SKIPPED
 
 _LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
 
@@ -205,7 +206,7 @@ def _load(
         if own is not None and (names := [*map(str, own.accounts), *own.extensions.names]):
             session.observer.note(f"Then the server gets back its own {', '.join(names)}.")
 
-    session.run(FillReport().statement(), FORGET_KEPT, FORGET_MANAGED_COPY)
+    session.run(FillReport().statement(), FORGET_KEPT, FORGET_MANAGED_COPY, FORGET_SKIPPED)
     reset_gtids(session)
     drop_databases(session)
     remove_marks(session, *Mark)  # before the load, because a dump of a marked server brings that mark

@@ -39,10 +39,11 @@ from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import find_client
 from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import refuse_if_in_use
+from kingbus_node.jobs.copies.skipped import skipped_earlier
 from kingbus_node.jobs.copies.time_zone import constant_offset, lacks_gtid, refuse_zone_statements
 from kingbus_node.jobs.recovery.restore.choose_dump import PartialDump, choose_dump
 from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP, ServerContents, classify_contents
-from kingbus_node.jobs.recovery.restore.record import RestoreJournal, skipped_earlier
+from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.schema_changes import schema_changes
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start, has_gtid, has_passed, locate
