@@ -2,44 +2,94 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import threading
 import time
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from typing import Final, TypeVar
 
 from kingbus_node.archive.bucket import Bucket, NoObjectError
 from kingbus_node.archive.store_errors import OutageError
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.util.backoff import Backoff
+from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
 
 PATIENCE: Final = 30.0  # seconds from a request's first failure, after which it is not repeated again
+LONG_PATIENCE: Final = 900.0  # the same, once a backup or a load has begun
+_TICK_INTERVAL: Final = 0.1
 _FIRST_PAUSE: Final = 0.5
 _LONGEST_PAUSE: Final = 4.0
 _T = TypeVar("_T")
 
 
+class _Job:
+    """Requests that give up together."""
+
+    def __init__(self, patience: float, tick: Callable[[], None]) -> None:
+        self.patience, self.has_ended = patience, False
+        self._tick, self._thread = tick, threading.current_thread()
+
+    def tick(self) -> None:
+        if threading.current_thread() is self._thread:
+            self._tick()
+
+    def repeat(self, request: Callable[[], _T], error: OutageError) -> _T:
+        """Repeat a request that has failed with `error`."""
+        deadline, backoff = time.monotonic() + self.patience, Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
+        while self._pause(backoff.next()):
+            try:
+                return request()
+            except OutageError as latest:
+                error = latest
+            if time.monotonic() > deadline:
+                self.has_ended = True
+        raise error
+
+    def _pause(self, seconds: float) -> bool:
+        """Wait, and return whether another attempt is still wanted."""
+        try:
+            for _ in polling(seconds, min(seconds, _TICK_INTERVAL)):
+                if self.has_ended:
+                    return False
+                self.tick()
+        except BaseException:
+            self.has_ended = True  # cleaning up must not wait again
+            raise
+        return True
+
+
 class PatientBucket(Bucket):
-    """A `Bucket` that repeats every request during a short outage of the store. Other errors are raised at once."""
+    """A `Bucket` that repeats every request during an outage of the store. Other errors are raised at once."""
+
+    def __init__(self, settings: ArchiveSettings) -> None:
+        super().__init__(settings)
+        self.job: _Job | None = None
+        self.down_since: float | None = None  # monotonic
+        self._lock = threading.Lock()
 
     def create(self, name: str, data: bytes) -> bool:
-        return _patiently(partial(self._create_or_find, name, data))
+        return self._patiently(partial(self._create_or_find, name, data))
 
     def read(self, name: str, end: int) -> bytes:
-        return _patiently(partial(super().read, name, end))
+        return self._patiently(partial(super().read, name, end))
 
     def list_indexes(self, directory: str, after: int) -> list[int]:
-        return _patiently(partial(super().list_indexes, directory, after))
+        return self._patiently(partial(super().list_indexes, directory, after))
 
     def directories(self) -> Sequence[str]:
-        return _patiently(super().directories)
+        return self._patiently(super().directories)
 
     def remove(self, name: str) -> None:
-        _patiently(partial(super().remove, name))
+        self._patiently(partial(super().remove, name))
 
     def _list_page(self, directory: str, after: str) -> list[tuple[str, float]]:
-        return _patiently(partial(super()._list_page, directory, after))
+        return self._patiently(partial(super()._list_page, directory, after))
 
     def _create_or_find(self, name: str, data: bytes) -> bool:
         if super().create(name, data):
@@ -50,17 +100,70 @@ class PatientBucket(Bucket):
             raise OutageError(f"cannot write to {self.url}: it reports a conflict at {name}") from error
         return False
 
-
-def _patiently(request: Callable[[], _T]) -> _T:
-    try:
-        return request()
-    except OutageError as error:
-        logger.warning("%s. Trying again for %.0f s", error, PATIENCE)
-    deadline, backoff = time.monotonic() + PATIENCE, Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
-    while True:
-        time.sleep(backoff.next())
+    def _patiently(self, request: Callable[[], _T]) -> _T:
+        job = self.job or _Job(PATIENCE, lambda: None)
         try:
             return request()
-        except OutageError:
-            if time.monotonic() > deadline:
+        except OutageError as error:
+            if job.has_ended:
                 raise
+            self._note_outage(error, job.patience)
+            try:
+                return job.repeat(request, error)
+            finally:
+                self._note_end(has_passed=not job.has_ended)
+
+    def _note_outage(self, error: OutageError, patience: float) -> None:
+        with self._lock:
+            if self.down_since is None:
+                self.down_since = time.monotonic()
+                logger.warning("%s. Trying again for %.0f s", error, patience)
+
+    def _note_end(self, *, has_passed: bool) -> None:
+        with self._lock:
+            if has_passed and self.down_since is not None:
+                logger.warning("%s answers again, after %.0f s", self.url, time.monotonic() - self.down_since)
+            self.down_since = None
+
+
+@contextlib.contextmanager
+def outlasting_outages(bucket: Bucket, tick: Callable[[], None]) -> Iterator[None]:
+    """Repeat a command's requests, on any thread, for `LONG_PATIENCE`, but not beyond the block. While this thread
+    waits for one, it calls `tick`, which keeps the job's sessions alive, and may raise an exception to end it.
+    """
+    if not isinstance(bucket, PatientBucket):
+        yield
+        return
+    job = bucket.job = _Job(LONG_PATIENCE, tick)
+    try:
+        yield
+    finally:
+        job.has_ended, bucket.job = True, None
+
+
+def is_awaited(bucket: Bucket) -> bool:
+    """Return whether a request is waiting for the end of an outage."""
+    return isinstance(bucket, PatientBucket) and bucket.down_since is not None
+
+
+def in_parallel(bucket: Bucket, requests: Iterable[Callable[[], _T]], threads: int) -> Iterator[_T]:
+    """Yield the results of `requests` in order. Unlike `Executor.map`, take one only when a thread is free for it."""
+    job = bucket.job if isinstance(bucket, PatientBucket) else None
+    running: deque[Future[_T]] = deque()
+
+    def first() -> _T:
+        while job is not None and not wait([running[0]], _TICK_INTERVAL).done:
+            job.tick()
+        return running.popleft().result()
+
+    with ThreadPoolExecutor(threads, "backup") as pool:
+        try:
+            for request in requests:
+                running.append(pool.submit(request))
+                while running and (len(running) >= threads or running[0].done()):
+                    yield first()
+            while running:
+                yield first()
+        finally:
+            if job is not None and running:  # the job has failed, and leaving the pool waits for these
+                job.has_ended = True
