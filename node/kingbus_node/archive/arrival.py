@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
@@ -24,8 +23,6 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.store.entry import HEADER_SIZE, Entry, Kind, Meta, decode
 from kingbus_node.store.state import LogState
 
-_GALLOP_FACTOR: Final = 4
-
 
 class Arrival(NamedTuple):
     """The first point at which the log has a set of GTIDs."""
@@ -39,7 +36,8 @@ def find_arrival(catalog: ArchiveCatalog, gtids: ExecutedSet, first: int, last: 
     """Search the entries `first` to `last`: the log lacks some of `gtids` before them, and none after them. Raises
     StoreError.
     """
-    obj, entries = _download(catalog, _entry_before(catalog, gtids, first, last))
+    later = catalog.bisect(lambda state: state.index >= first and _includes(state, gtids), first, last, near_low=True)
+    obj, entries = _download(catalog, later - 1)
     state = LogState.from_json(obj.snapshot)
     for at, header in headers_in(entries):
         opened = state.open_index or header.index
@@ -50,19 +48,6 @@ def find_arrival(catalog: ArchiveCatalog, gtids: ExecutedSet, first: int, last: 
             holder = (obj, entries) if opened >= obj.first else _download(catalog, opened)
             return _arrival_in(*holder, opened, gtids, end, arrival_time(obj, header.index) / 1000)
     raise ObjectError(f"cannot find {gtids} in the archive: run `kingbus archive verify`")
-
-
-def _entry_before(catalog: ArchiveCatalog, gtids: ExecutedSet, first: int, last: int) -> int:
-    """Return an entry of the last object at whose start the log lacks some of `gtids`."""
-
-    def is_later(index: int) -> bool:
-        obj = catalog.readable(index)
-        return obj is not None and obj.first > first and _includes(LogState.from_json(obj.snapshot), gtids)
-
-    step = 1
-    while first + step < last and not is_later(first + step):  # it is usually near the start
-        step *= _GALLOP_FACTOR
-    return first + bisect_left(range(first, min(first + step, last) + 1), True, key=is_later) - 1
 
 
 def _arrival_in(

@@ -28,7 +28,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError, NoObjectError
+from kingbus_node.archive.bucket import PAGE, Bucket, BucketError, ColdObjectError, NoObjectError
 from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_layout, read_about, read_body
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
@@ -215,11 +215,31 @@ class BackupStore:
 
     def commit(self, backup: Backup) -> None:
         """Write the manifest, if the bucket has all the parts."""
-        found = self.stored_parts(backup.id).get(backup.id, StoredParts(0, 0.0)).number
+        found = backup.objects - self.missing_parts(backup)
         if found != backup.objects:
             raise BucketError(f"{self._bucket.url} has {found} of the {backup.objects} parts that were uploaded")
         kind = _BY_POSITION if backup.position else backup.kind
         self.upload(f"{_MANIFESTS}/{backup.id}", {**asdict(backup), "kind": kind}, b"")
+
+    def missing_parts(self, backup: Backup, tick: Callable[[], None] = lambda: None, *, quick: bool = False) -> int:
+        """Return how many parts of a backup the bucket lacks. That takes a request and a `tick` for every `PAGE` of
+        them. A `quick` check looks only at the first and the last page, where expiry or an unfinished copy shows.
+        """
+        kinds = (("", backup.parts), (_FINGERPRINTS, backup.fingerprint_parts), (_OUTLINE, backup.outline_parts))
+
+        def name(number: int) -> str:
+            for suffix, count in kinds:
+                if number < count:
+                    return _part_name(backup.id + suffix, number)
+                number -= count
+            raise IndexError(number)
+
+        starts, missing = range(0, backup.objects, PAGE), 0
+        for start in {*starts[:1], *starts[-1:]} if quick else starts:
+            tick()
+            names = [*map(name, range(start, min(start + PAGE, backup.objects)))]
+            missing += len(names) - self._bucket.count(names)
+        return missing
 
     def stored_parts(self, prefix: str = "") -> dict[str, StoredParts]:
         """List the parts by backup id, with those of unfinished backups."""

@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import dropwhile, islice
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -72,6 +73,11 @@ class Bucket:
         )
 
     @property
+    def path(self) -> Path | None:
+        """The directory of a ``file://`` archive; None for an object store."""
+        return self._directory
+
+    @property
     def _store(self) -> Store:
         return self._client.get()
 
@@ -110,28 +116,28 @@ class Bucket:
     def list_indexes(self, directory: str, after: int) -> list[int]:
         """Return the first indexes of up to `PAGE` objects that start after `after`, ascending. Raises BucketError."""
         last = f"{after:020d}"
+        if self._directory is not None:
+            return heapq.nsmallest(PAGE, (first for first in self.scan_indexes(directory) if first > after))
         try:
-            if self._directory is not None:  # a file system lists files unsorted
-                with os.scandir(self._directory / directory) as files:
-                    later = (item.name for item in files if item.name > last)
-                    return [*map(int, heapq.nsmallest(PAGE, filter(_NUMBER.fullmatch, later)))]
             pages = obstore.list(self._store, f"{directory}/", offset=f"{directory}/{last}", chunk_size=PAGE)
             names = (str(item["path"]).removeprefix(f"{directory}/") for page in pages for item in page)
             numbers = map(int, filter(_NUMBER.fullmatch, names))
             # Azurite ignores the offset. An object that is out of order after these is still noticed below.
             found = [*islice(dropwhile(lambda first: self._scheme == "az" and first <= after, numbers), PAGE)]
-        except FileNotFoundError as error:
-            if self._directory is None:
-                raise self._error("list", error) from error
-            return []
-        except BaseError as error:
+        except (BaseError, FileNotFoundError) as error:
             raise self._error("list", error) from error
         if found != sorted({item for item in found if item > after}):
             raise BucketError(f"{self.url} does not list objects in order: use a general purpose bucket")
         return found
 
+    def scan_indexes(self, directory: str) -> Iterator[int]:
+        """Yield the first indexes of all objects of a ``file://`` archive, unsorted. Raises OSError."""
+        assert self._directory is not None
+        with suppress(FileNotFoundError), os.scandir(self._directory / directory) as files:
+            yield from map(int, filter(_NUMBER.fullmatch, map(attrgetter("name"), files)))
+
     def names(self, directory: str, prefix: str = "") -> Iterator[tuple[str, float]]:
-        """Yield the name and Unix modification time of each object in `directory` that starts with `prefix`, in any
+        """Yield the name and Unix modification time of each object in `directory` whose name extends `prefix`, in any
         order. Raises BucketError.
         """
         if self._directory is not None:
@@ -140,13 +146,30 @@ class Bucket:
             except OSError as error:
                 raise self._error("list", error) from error
             return
-        after = ""
+        start = f"{directory}/{prefix}"
+        for path, modified in self._paths_after(directory, start if prefix else ""):
+            if path > start and not path.startswith(start):
+                return
+            if path.startswith(start) and "/" not in (name := path.removeprefix(f"{directory}/")):
+                yield name, modified
+
+    def count(self, names: Sequence[str]) -> int:
+        """Return how many of these objects exist. They are neighbours in one directory, in ascending order, so that one
+        request finds `PAGE` of them. Raises BucketError, OSError.
+        """
+        if self._directory is not None:
+            return sum((self._directory / name).exists() for name in names)
+        missing = set(names)
+        for path, _ in self._paths_after(names[0].rpartition("/")[0], names[0][:-1]):
+            missing.discard(path)
+            if path >= names[-1]:
+                break
+        return len(names) - len(missing)
+
+    def _paths_after(self, directory: str, after: str) -> Iterator[tuple[str, float]]:
         while True:  # one request for each page: SeaweedFS's own continuation can end early, or repeat a page
             found = self._list_page(directory, after)
-            for path, modified in found:
-                name = path.removeprefix(f"{directory}/")
-                if name.startswith(prefix) and "/" not in name:
-                    yield name, modified
+            yield from found
             if len(found) < PAGE:
                 return
             after = found[-1][0]

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.archive.bucket import Bucket, ColdObjectError, NoObjectError
+from kingbus_node.archive.bucket import PAGE, Bucket, ColdObjectError, NoObjectError
 from kingbus_node.archive.format import (
     HEAD_SIZE,
     Keys,
@@ -27,14 +27,13 @@ from kingbus_node.archive.format import (
     read_entries,
     read_metadata,
 )
-from kingbus_node.archive.listing import ObjectListing
+from kingbus_node.archive.listing import NO_END, DirectoryListing, ObjectListing
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.metadata import Part as Part
 from kingbus_node.store.state import LogState
 
 _METADATA_READ: Final = 16 << 10  # bytes; a large GTID set needs a second request
 _CACHE_SIZE: Final = 128
-_NO_END: Final = 1 << 62
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,11 +47,13 @@ class Sizes:
 class ArchiveCatalog:
     """The objects of an archive. Thread-safe. Methods that contact the store raise BucketError and ObjectError."""
 
-    def __init__(self, bucket: Bucket, keys: Keys, parts: Sequence[Part]) -> None:
+    def __init__(self, bucket: Bucket, keys: Keys, parts: Sequence[Part], known: Iterable[ArchiveCatalog] = ()) -> None:
+        """`known` are catalogs of the same bucket, whose listings are taken over."""
         self.bucket = bucket
         self.keys = keys
         self.parts = list(parts)  # oldest first
-        self._listings = [ObjectListing(bucket, part.name) for part in parts]
+        listed = {item.directory: item for other in known for item in other._listings}  # noqa: SLF001
+        self._listings: list[ObjectListing] = [listed.get(part.name) or self._new_listing(part.name) for part in parts]
         self._lock = threading.Lock()
         self._cache: OrderedDict[str, ObjectMetadata] = OrderedDict()
         self._origin: Sizes | None = None  # the correction to the newest object's running totals
@@ -81,6 +82,42 @@ class ArchiveCatalog:
             return self.lookup(index)
         return None
 
+    def bisect(self, is_later: Callable[[LogState], bool], low: int, high: int, *, near_low: bool = False) -> int:
+        """Return the first of the entries `low` to `high` whose object begins in a state that `is_later`, or else
+        ``high + 1``. So the change is in the object of the entry before that. An unreadable object counts as earlier.
+        `near_low` says where the change probably is.
+        """
+        start, end = low, high + 1
+        while low <= high:
+            middle = self.midpoint(low, high)
+            if near_low:
+                middle = min(middle, low + 3 * (low - start))
+            obj = self.readable(middle)
+            if obj is None:
+                low = next(self.starts_after(middle), self._end_of(self._part_of(middle)))
+            elif is_later(LogState.from_json(obj.snapshot)):
+                end = max(low, obj.first)
+                high = end - 1
+            else:
+                low = obj.last + 1
+        return end
+
+    def midpoint(self, low: int, high: int) -> int:
+        """Return the entry that a bisection tries next. Cached objects come first, because they cost no request."""
+        with self._lock:
+            known = sorted(obj.first for obj in self._cache.values() if low <= obj.first <= high)
+        return known[len(known) // 2] if known else (low + high) // 2
+
+    def starts_after(self, index: int) -> Iterator[int]:
+        """Yield the first indexes of the objects after entry `index` in its part, from cached listings if possible."""
+        if (number := self._part_of(index)) < 0:
+            return
+        listing, end = self._listings[number], self._end_of(number)
+        while page := (cached := listing.cached_from(index)[1:]) or listing.list_after(index):
+            yield from page[: bisect_right(page, end - 1)]
+            if (index := page[-1]) >= end or (not cached and len(page) < PAGE):
+                return
+
     def entries(self, index: int) -> tuple[ObjectMetadata, bytes] | None:
         """Download the object that holds an entry, and return its metadata and its entries in segment format."""
         obj = self.lookup(index)
@@ -105,7 +142,7 @@ class ArchiveCatalog:
 
     def newest(self) -> ObjectMetadata | None:
         """Return the last object of the newest part."""
-        first = self._listings[-1].up_to(_NO_END)
+        first = self._listings[-1].up_to(NO_END)
         return None if first is None else self.read(object_name(self.parts[-1].name, first))
 
     def first_from(self, index: int) -> int | None:
@@ -118,8 +155,11 @@ class ArchiveCatalog:
 
     def oldest(self, index: int) -> int | None:
         """Return the lowest archived index from `index` on, bypassing the cache. None suggests a wrong location."""
-        self.clear_cache()
         try:
+            self._forget_objects()
+            if self.lookup(index) is not None:  # it was just read, so no new listing is needed
+                return index
+            self.clear_cache()
             return index if self.lookup(index) is not None else self.first_from(index)
         except ColdObjectError:
             return index
@@ -146,7 +186,7 @@ class ArchiveCatalog:
                         first = self.read(object_name(part.name, page[0]))
                         count, size = count - first.number, size - first.offset
                     with suppress(ColdObjectError):
-                        if end < _NO_END and (last := self.lookup(end - 1) or first) is not None:
+                        if end < NO_END and (last := self.lookup(end - 1) or first) is not None:
                             count, size = count + last.number + 1, size + last.offset + last.length
             origin = self._origin = Sizes(count, size)
         return Sizes(origin.objects + newest.number + 1, origin.bytes + newest.offset + newest.length)
@@ -155,6 +195,9 @@ class ArchiveCatalog:
         """Drop all cached listings and metadata, because objects may have been deleted."""
         for listing in self._listings:
             listing.clear_cache()
+        self._forget_objects()
+
+    def _forget_objects(self) -> None:
         with self._lock:
             self._cache.clear()
             self._origin = None
@@ -179,6 +222,17 @@ class ArchiveCatalog:
                 self._cache.popitem(last=False)
         return obj
 
+    def _new_listing(self, part: str) -> ObjectListing:
+        def following(name: str) -> int | None:
+            with suppress(ObjectError, NoObjectError):
+                return self.read(name).last + 1
+            return None
+
+        root = self.bucket.path
+        return (
+            ObjectListing(self.bucket, part) if root is None else DirectoryListing(self.bucket, part, root, following)
+        )
+
     def _cached_object(self, number: int, index: int) -> ObjectMetadata | None:
         """Return a part's last object that starts at or before entry `index`, if no listing is needed to find it."""
         part = self.parts[number].name
@@ -193,7 +247,7 @@ class ArchiveCatalog:
         return bisect_right([part.first for part in self.parts], index) - 1
 
     def _end_of(self, number: int) -> int:
-        return self.parts[number + 1].first if number + 1 < len(self.parts) else _NO_END
+        return self.parts[number + 1].first if number + 1 < len(self.parts) else NO_END
 
 
 def unlisted_files(log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]]) -> list[FileInfo]:

@@ -5,7 +5,6 @@ Files have the names under which the cluster serves them. Unlike the source's ow
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -87,12 +86,8 @@ def entry_in(obj: ObjectMetadata, entries: bytes, position: FilePosition) -> Ent
 
 def find_entry(catalog: ArchiveCatalog, position: FilePosition, first: int, last: int) -> Entry | None:
     """Like `entry_in`, among the entries `first` to `last`. A gap after the position may hide it. Raises StoreError."""
-
-    def is_later(index: int) -> bool:
-        obj = catalog.readable(index)
-        return obj is not None and not starts_before(position, obj)
-
-    found = catalog.entries(first + max(0, bisect_left(range(first, last + 1), True, key=is_later) - 1))
+    later = catalog.bisect(lambda state: has_position(state, position), first, last)
+    found = catalog.entries(max(first, later - 1))
     return None if found is None else entry_in(*found, position)
 
 

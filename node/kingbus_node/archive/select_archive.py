@@ -46,9 +46,11 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
     bucket, keys = PatientBucket(settings), Keys.read(settings.encryption.key_file)
     found: dict[str, _Archive] = {}
     cold: dict[str, ColdObjectError] = {}
-    for part_name in bucket.directories() if name is None or latest else [name]:
+    directories = bucket.directories() if name is None or latest else [name]
+    catalogs = {part_name: ArchiveCatalog(bucket, keys, [Part(part_name, 1)]) for part_name in directories}
+    for part_name, catalog in catalogs.items():
         try:
-            if (item := _inspect(ArchiveCatalog(bucket, keys, [Part(part_name, 1)]))) is not None:
+            if (item := _inspect(catalog)) is not None:
                 found[part_name] = item
         except ColdObjectError as error:
             cold[part_name] = error
@@ -74,7 +76,7 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
             wanted += " that is not superseded"
         choice = ": choose with --archive" if names else ": check the prefix in archive.url"
         raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
-    return ArchiveCatalog(bucket, keys, found[name].parts)
+    return ArchiveCatalog(bucket, keys, found[name].parts, catalogs.values())
 
 
 def _inspect(catalog: ArchiveCatalog) -> _Archive | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left
 from collections.abc import Generator
 
 from kingbus_node.archive.bucket import ColdObjectError
@@ -22,17 +21,15 @@ def archived_events(catalog: ArchiveCatalog, end: LogState, gtid: MariadbGtid) -
     """
     history = end.metadata.reset_file
 
-    def is_later(index: int) -> bool:
-        obj = catalog.readable(index)
-        state = None if obj is None else LogState.from_json(obj.snapshot)
-        if state is None or state.metadata.reset_file != history:
+    def is_later(state: LogState) -> bool:
+        if state.metadata.reset_file != history:
             return False
         return isinstance(state.executed, MariadbState) and state.executed.has(gtid)
 
     newest = catalog.newest()  # a restore's log has entries of its own at the end
     last = min(end.index, 0 if newest is None else newest.last)
     try:
-        found = catalog.entries(bisect_left(range(1, last + 1), True, key=is_later) or 1)
+        found = catalog.entries(max(1, catalog.bisect(is_later, 1, last) - 1))
     except (ObjectError, ColdObjectError):
         return
     if found is None:

@@ -407,7 +407,7 @@ class TargetResolver:
         """Bisect the entries `low` to `high` for the last object that fits. All objects before it must fit too."""
         found = None
         while low <= high:
-            middle = (low + high) // 2
+            middle = self._catalog.midpoint(low, high)
             obj = self._object_at(middle)
             if obj is not None and obj.first <= high and fits(obj):
                 found, low = obj, obj.last + 1

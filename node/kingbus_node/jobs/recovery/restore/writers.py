@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
@@ -61,14 +60,9 @@ def _one_state_per_source(catalog: ArchiveCatalog, state: LogState) -> Iterator[
 
 def _last_start_without(catalog: ArchiveCatalog, end: int, holds: Callable[[LogState], bool]) -> int | None:
     """Bisect the entries up to `end` for the last whose object starts before `holds` is true, or is unreadable."""
-
-    def is_later(index: int) -> bool:
-        state = _initial_state(catalog, index)
-        return state is not None and holds(state)
-
     newest = catalog.newest()  # a restore's log has entries of its own at the end
     end = min(end, 0 if newest is None else newest.last)
-    return bisect_left(range(1, end + 1), True, key=is_later) or None
+    return catalog.bisect(holds, 1, end) - 1 or None
 
 
 def _initial_state(catalog: ArchiveCatalog, index: int) -> LogState | None:
