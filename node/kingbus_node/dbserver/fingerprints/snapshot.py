@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import queue
-import secrets
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -27,6 +26,8 @@ _TICK_INTERVAL: Final = 0.1
 _STATEMENT_TIMEOUT: Final = 7 * 86_400.0  # a table without a key is read in one statement
 _CLOSE_WAIT: Final = 5.0
 _PAGE_ROWS: Final = 2000
+_SESSION: Final = "SELECT ID, HOST, @@server_id FROM information_schema.PROCESSLIST WHERE ID"
+"""Names a session for KILL, with its client's port. The id alone may be another's, if the address leads elsewhere."""
 _NEUTRAL: Final[Mapping[str, str | int]] = {
     "autocommit": 1,
     "completion_type": "NO_CHAIN",
@@ -92,18 +93,17 @@ class Snapshot(Queries):
         self._has_begun = False
         self.progress = (0, 0)
         """The arguments for `tick`."""
-        # These locks name our sessions for KILL. An id might be another's, if the address leads elsewhere by then.
-        self._locks = [f"kingbus_snapshot_{secrets.token_hex(8)}" for _ in range(connections)]
+        self._sessions: list[Row] = []
         with contextlib.ExitStack() as stack:
-            self._connections = [stack.enter_context(contextlib.closing(connect())) for _ in self._locks]
-            for connection, lock in zip(self._connections, self._locks, strict=True):
+            self._connections = [stack.enter_context(contextlib.closing(connect())) for _ in range(connections)]
+            for connection in self._connections:
                 neutralize_session(connection)
                 if connection.dialect.is_mariadb:
                     # Without this, it keeps its locks on tables until the snapshot ends, as it does for mariadb-dump.
                     with contextlib.suppress(Refused):
                         connection.query("SET SESSION sql_log_bin = 0")
                 connection.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-                connection.query(f"DO GET_LOCK('{lock}', 0)")
+                self._sessions += connection.query(f"{_SESSION} = CONNECTION_ID()")
                 connection.set_timeout(_STATEMENT_TIMEOUT)
             stack.pop_all()
         self.dialect = self._connections[0].dialect
@@ -167,10 +167,11 @@ class Snapshot(Queries):
         if self._unfinished:
             with contextlib.suppress(ServerError), contextlib.closing(self._connect()) as connection:
                 connection.set_timeout(_CLOSE_WAIT)
-                for lock in self._locks:
-                    if holder := connection.value(f"SELECT IS_USED_LOCK('{lock}') LIMIT 1"):
+                for session in self._sessions:
+                    number = int(session[0] or 0)
+                    if session in connection.query(f"{_SESSION} = {number} LIMIT 1"):
                         with contextlib.suppress(ServerError):  # it has just ended
-                            connection.query(f"KILL {int(holder)}")
+                            connection.query(f"KILL {number}")
         deadline = time.monotonic() + _CLOSE_WAIT
         for thread in self._threads:
             thread.join(max(0.0, deadline - time.monotonic()))
