@@ -20,6 +20,7 @@ from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_posit
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.copies.history import History, check_history, describe_unproven
 from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.skipped import refuse_if_skipped
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
 
 _CHUNK: Final = 1 << 20
@@ -36,6 +37,7 @@ def check_donor(
         raise OperationError(f"{name} runs {donor.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
     check_series(recipient, f"a copy of {name}", donor.dialect.version, Reason.SETTINGS)
     check_copyable(donor, name, by_position=earlier.metadata.by_position)
+    refuse_if_skipped(donor, name, earlier)
     identity = read_identity(donor)
     if identity.name == read_identity(recipient).name:
         raise OperationError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)

@@ -29,12 +29,14 @@ from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.dbserver.markers import has_unfinished_work
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.history import History, check_archive_history, describe_unproven
 from kingbus_node.jobs.copies.loading.outline import DumpOutline
+from kingbus_node.jobs.copies.skipped import refuse_if_skipped
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.jobs.copies.tool_output import tool_output
 from kingbus_node.jobs.recovery.backup.choose_server import choose_server
@@ -162,7 +164,12 @@ def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, comma
                 read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
             )
         check_copyable(connection, address, by_position=by_position)
+        refuse_if_skipped(connection, address, end)
         identity = read_identity(connection)
+        if identity.key != source_identity(end) and has_unfinished_work(connection):
+            raise OperationError(
+                f"a Kingbus command has not finished on {address}. Use another server", Reason.UNFINISHED
+            )
         gtids, is_replica = read_gtids(connection), bool(read_channels(connection))
         is_writable = read_access(connection).mode is AccessMode.READ_WRITE
         filters = _binlog_filters(connection) if identity.key == source_identity(end) else ""
