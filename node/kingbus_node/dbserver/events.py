@@ -36,7 +36,9 @@ def list_events(server: Queries, condition: str, prefix: str = "") -> list[Event
     for row in server.query(f"{prefix}SELECT {columns} FROM information_schema.EVENTS WHERE {condition}"):
         schema, name, definer, character_set, collation = (value or "" for value in row)
         user, _, host = definer.rpartition("@")
-        events.append(Event(schema, name, f"{quote_name(user)}@{quote_name(host)}", character_set, collation))
+        is_role = server.dialect.is_mariadb and not host  # an empty host would mean %
+        quoted = quote_name(user) if is_role else f"{quote_name(user)}@{quote_name(host)}"
+        events.append(Event(schema, name, quoted, character_set, collation))
     return events
 
 

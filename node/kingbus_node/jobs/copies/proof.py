@@ -22,6 +22,7 @@ from kingbus_node.dbserver.fingerprints.model import (
 )
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.markers import Mark
+from kingbus_node.jobs.copies.loading.refusals import NOT_CREATED
 from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.report import MAX_DIFFERENCES, CopyDiffersError, FillReport, Proof
 from kingbus_node.jobs.copies.verify.compare import compare_servers
@@ -30,6 +31,7 @@ from kingbus_node.jobs.copies.verify.verdict import Outcome
 from kingbus_node.util.addresses import Address
 
 _CONNECTIONS: Final = 4  # nobody else uses the server yet
+_ROUTINES: Final = (Kind.PROCEDURE, Kind.FUNCTION, Kind.PACKAGE, Kind.PACKAGE_BODY)
 _PRIVILEGE_TO_SEE: Final = {Kind.VIEW: "SHOW VIEW", Kind.TRIGGER: "TRIGGER"}
 """The privileges without which a comparison would miss objects, and that a fill does not require."""
 
@@ -62,6 +64,11 @@ def compare_load(
         *filter(None, [describe_not_compared(result)]),
         *(f"The objects that need {name} were not compared: {session.login.user} lacks it." for name in sorted(unseen)),
     ]
+    if report.differences:  # where routines are rows of a system table, that has brought a refused one all the same
+        unequal = {difference.name for difference in (*result.differences, *result.not_compared)}
+        routines = (name for name in expected.objects if name.kind in _ROUTINES and scope(name) and name not in unequal)
+        equal = tuple(f"{name.label}{NOT_CREATED}" for name in routines)
+        report.differences = [refusal for refusal in report.differences if not refusal.startswith(equal)]
     conclude(session, report, result.differences, accept_differences=accept_differences)
 
 
@@ -89,11 +96,11 @@ def conclude(
     *,
     accept_differences: bool,
 ) -> None:
-    """Put a comparison's result into `report`, and mark a server that differs. Unless that is accepted,
+    """Add a comparison's result to the refusals in `report`, and mark a server that differs. Unless that is accepted,
     save the report and raise CopyDiffersError. Raises ServerError.
     """
-    report.differences = list(map(str, differences[:MAX_DIFFERENCES]))
-    if not differences:
+    report.differences = [*report.differences, *map(str, differences[:MAX_DIFFERENCES])][:MAX_DIFFERENCES]
+    if not report.differences:
         report.proof = Proof.EQUAL
         return
     names = (difference.name for difference in differences)

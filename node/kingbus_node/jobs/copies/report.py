@@ -44,6 +44,7 @@ class FillReport:
     tables: int = 0  # the number that were compared
     objects: int = 0  # the same for databases, views, stored programs and accounts
     differences: list[str] = field(default_factory=list)
+    """A line for each, and then any SQL that the server has refused. Before the comparison, only the refusals."""
     remarks: list[str] = field(default_factory=list)  # sentences on what was not compared
     kept_accounts: list[str] = field(default_factory=list)
     kept_extensions: list[str] = field(default_factory=list)
@@ -76,7 +77,8 @@ class FillReport:
             others = f"{self.objects:,} other {'object' if self.objects == 1 else 'objects'}"
             yield f"Compared {tables} and {others} with {self.origin}: all are equal."
         elif self.proof is Proof.ACCEPTED:
-            yield f"Accepted these differences from {self.origin}: {_summary(self.differences)}."
+            yield f"Accepted these differences from {self.origin}: {summarize(self.differences)}."
+            yield from _with_sql(self.differences)
             yield "The server is marked: it is no candidate, no donor and no source of backups."
         elif not self.remarks:
             yield "The data was not compared, because it came without fingerprints."
@@ -94,17 +96,22 @@ class FillReport:
 
 
 class CopyDiffersError(OperationError):
-    """A copy that is not equal to its original. `differences` has a line for each of the first ones."""
+    """A copy that is not equal to its original. `differences` are those of its report."""
 
     def __init__(self, server: object, report: FillReport) -> None:
-        super().__init__(
-            f"{server} differs from {report.origin}: {_summary(report.differences)}. Run this again to copy the data "
-            "once more, or add --accept-differences to go on with this copy, which is then no candidate and no donor",
-            Reason.DIFFERS,
+        text = (
+            f"{server} differs from {report.origin}: {summarize(report.differences)}. Run this again to copy the data "
+            "once more, or add --accept-differences to go on with this copy, which is then no candidate and no donor"
         )
+        super().__init__("\n".join([text, *_with_sql(report.differences)]), Reason.DIFFERS)
         self.differences = report.differences
 
 
-def _summary(differences: Sequence[str]) -> str:
-    more = "; and more" if len(differences) > _SHOWN else ""
-    return "; ".join(differences[:_SHOWN]) + more
+def summarize(differences: Sequence[str], shown: int = _SHOWN) -> str:
+    """Return the first differences on one line."""
+    more = "; and more" if len(differences) > shown else ""
+    return "; ".join(difference.partition("\n")[0] for difference in differences[:shown]) + more
+
+
+def _with_sql(differences: Sequence[str]) -> list[str]:
+    return [f"  {difference}" for difference in differences if "\n" in difference]

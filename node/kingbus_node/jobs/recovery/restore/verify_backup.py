@@ -27,7 +27,7 @@ from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS, put_back_accounts
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.proof import compare_load
-from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof
+from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain, await_backups, choose_chain
 from kingbus_node.jobs.recovery.restore.into import RestoreInto
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestoreRequest
@@ -159,8 +159,7 @@ class _Verifier:
     def _describe(self, error: OperationError) -> str:
         if not isinstance(error, CopyDiffersError):
             return str(error)
-        more = "; and more" if error.differences[_SHOWN:] else ""
-        return f"after the {'replay' if self._is_loaded else 'load'}, {'; '.join(error.differences[:_SHOWN])}{more}"
+        return f"after the {'replay' if self._is_loaded else 'load'}, {summarize(error.differences, _SHOWN)}"
 
     def _record(self, outcome: VerificationOutcome, problem: str) -> VerificationRecord:
         now, chain = time.time(), self._chain

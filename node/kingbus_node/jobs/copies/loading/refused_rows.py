@@ -1,0 +1,137 @@
+"""Stores what can be stored of an INSERT that the server has refused."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.dbserver.create_table import CreateTable
+from kingbus_node.dbserver.dba.sql_dump.session import to_bytes
+from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.fingerprints.model import ObjectName
+from kingbus_node.dbserver.object_errors import is_about_object
+from kingbus_node.dbserver.sql_words import group_end, split_list
+from kingbus_node.jobs.copies.loading.connections import RunStatement
+from kingbus_node.jobs.copies.loading.pieces import NAME, DumpPiece
+from kingbus_node.jobs.copies.loading.refusals import Refusals
+from kingbus_node.util.sql_syntax import STRING
+
+_HEAD: Final = re.compile(rb"[A-Z ]+? INTO %b (?P<columns>\((?:%b|[, ])*+\) )?VALUES" % (NAME, NAME))
+_TOKEN: Final = re.compile(rb"%b|([()])" % STRING.encode(), re.DOTALL)
+_OF_EVERY_ROW: Final = (ER.NO_SUCH_TABLE, ER.BAD_FIELD_ERROR, ER.TABLEACCESS_DENIED_ERROR)
+
+
+def attempt(run: RunStatement, sql: bytes) -> QueryError | None:
+    """Run a statement, and return its error if that concerns only its object. Raises any other."""
+    try:
+        run(sql)
+    except QueryError as error:
+        if not is_about_object(error.code):
+            raise
+        return error
+    return None
+
+
+class TableRows:
+    """Inserts into one table, from any thread. Each statement must be a transaction. Methods raise ServerError."""
+
+    def __init__(self, created: DumpPiece, refusals: Refusals) -> None:
+        self.name = created.database, created.table
+        self._text, self._refusals = created.text, refusals
+        self._altering = threading.Lock()
+
+    @cached_property
+    def definition(self) -> CreateTable:
+        return CreateTable(self._text.decode(errors="surrogateescape"), {})
+
+    def insert(self, sql: bytes, run: RunStatement) -> None:
+        """Insert rows into an InnoDB table."""
+        if error := attempt(run, sql):
+            self.recover(sql, error, run, lambda: 0)
+
+    def recover(self, sql: bytes, error: QueryError, run: RunStatement, count_kept: Callable[[], int]) -> None:
+        """Halve a refused INSERT until the rows at fault are found, and record those. `count_kept` returns how many
+        rows the statement that has just failed has left in a table without transactions.
+        """
+        head = _HEAD.match(sql)
+        rows = _split_rows(sql, head.end()) if head else []
+        if head is None or not rows or error.code in _OF_EVERY_ROW:
+            self._refusals.add_rows(self.name, sql, error, len(rows) or 1)
+            return
+
+        def store(some: Sequence[bytes]) -> None:
+            statement = b"%b %b" % (head[0], b",".join(some))
+            if not some or (failure := attempt(run, statement)) is None:
+                return
+            rest = some[count_kept() :]
+            if len(some) == 1:
+                self._refusals.add_rows(self.name, statement, failure)
+            else:
+                store(rest[: len(rest) // 2])
+                store(rest[len(rest) // 2 :])
+
+        rows = rows[count_kept() :]
+        with self._without_virtual_columns(run) if head["columns"] else contextlib.nullcontext():
+            store(rows)
+
+    @contextlib.contextmanager
+    def _without_virtual_columns(self, run: RunStatement) -> Iterator[None]:
+        """MySQL computes a virtual column at each INSERT, but not when the column is added. So a table can have older
+        rows for which it fails. Dropping and adding it in place touches no row.
+        """
+        columns = _detachable_columns(self.definition)
+
+        def alter(changes: Iterator[str]) -> bytes:
+            return to_bytes(f"ALTER TABLE {quote_name(self.name[1])} {', '.join(changes)}, ALGORITHM = INPLACE")
+
+        with self._altering:
+            are_dropped = bool(columns) and attempt(run, alter(f"DROP {name}" for name in columns)) is None
+            yield
+            adding = alter(f"ADD {clause}" for clause in columns.values())
+            if are_dropped and (error := attempt(run, adding)):
+                label = f"the virtual columns of {ObjectName.of_table(*self.name).label}"
+                self._refusals.add_object(label, adding, error)
+
+
+def _detachable_columns(table: CreateTable) -> dict[str, str]:
+    """Return the last virtual columns that nothing else depends on: each quoted name, and the clause that adds it."""
+    if table.engine != "innodb":
+        return {}
+    start = table.words.index("(")
+    items = split_list(table.words[start + 1 : group_end(table.words, start) - 1])
+    needed = {word.lower() for item in (*table.constraints, table.partitioning) for word in item}
+    found: dict[str, str] = {}
+    for place, column in reversed(list(enumerate(table.columns))):
+        words = items[place]
+        if not column.is_virtual:
+            needed.update(word.lower() for word in words)
+        elif column.quoted_name.lower() in needed:
+            break  # InnoDB adds a virtual column in place only after the others
+        else:
+            # Its line may end with that of an executable comment, which is no word.
+            end = words[-1].end + (len(" */") if table.text.startswith(" */", words[-1].end) else 0)
+            position = f"AFTER {table.columns[place - 1].quoted_name}" if place else "FIRST"
+            found[column.quoted_name] = f"{table.text[words[0].start : end]} {position}"
+    return dict(reversed(found.items()))
+
+
+def _split_rows(sql: bytes, start: int) -> list[bytes]:
+    """Return the rows of an INSERT, each in its parentheses; none if anything else follows `start`."""
+    rows, depth = [], 0
+    for token in _TOKEN.finditer(sql, start):
+        if not depth:
+            if sql[start : token.end()].lstrip(b", \n") != b"(":
+                return []
+            start = token.start()
+        depth += {b"(": 1, b")": -1}.get(token[1], 0)
+        if not depth:
+            rows.append(sql[start : token.end()])
+            start = token.end()
+    return [] if sql[start:].strip(b"; \n") else rows

@@ -1,0 +1,201 @@
+"""Runs a dump's pieces in the server's own client program, and goes on after an object that the server refuses.
+
+1. A piece is sent only when the one before it has ended, so nothing runs after an error that must stop the load.
+2. A refused definition is recorded, and left out. A refused INSERT is taken apart, and so each one is a transaction.
+3. Any other error stops the load: one that is about the server, and one in a setting, in a database, in a system table,
+   or in a part of the dump that is not understood.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.binlog.statement_kind import read_kind
+from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS
+from kingbus_node.dbserver.dba.login import ClientProgram
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote_name
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.jobs.copies.loading import preconditions
+from kingbus_node.jobs.copies.loading.client_process import ARGUMENTS, ClientError, ClientProcess
+from kingbus_node.jobs.copies.loading.connections import RunStatement
+from kingbus_node.jobs.copies.loading.pieces import DumpPiece, PieceKind
+from kingbus_node.jobs.copies.loading.refusals import Refusals
+from kingbus_node.jobs.copies.loading.refused_rows import TableRows
+from kingbus_node.util.sql_syntax import ANSI_QUOTES
+
+_ROWS: Final = (PieceKind.ROWS, PieceKind.OTHER_ROWS)
+_OF_A_TABLE: Final = (*_ROWS, PieceKind.LOCK, PieceKind.UPKEEP)
+_INSERTS: Final = (b"INSERT", b"REPLACE")
+_KEPT_BYTES: Final = 16 << 20  # of an INSERT. The dump tools write a longer one only for a single row
+_NAMED_IN_DATABASE: Final = ("TABLE", "SEQUENCE", "VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "PACKAGE", "EVENT")
+
+
+@contextlib.contextmanager
+def running_client(
+    session: DbaSession, program: ClientProgram, tick: Callable[[], None], refusals: Refusals
+) -> Iterator[LoadingClient]:
+    """Start the client on the session's server, and kill it at the end. It calls `tick` often while it waits."""
+    with (
+        tempfile.TemporaryFile() as errors,
+        session.login.start(
+            program, session.address, ARGUMENTS, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors
+        ) as process,
+    ):
+        try:
+            failure = f"{program.path} could not load the dump into {session.address}"
+            client = ClientProcess(process, errors, failure, tick)
+            yield LoadingClient(client, refusals, announces_roles=preconditions.can_announce_roles(session))
+        finally:
+            process.kill()
+
+
+class LoadingClient:
+    """The session in which a dump runs. Methods raise OperationError."""
+
+    def __init__(self, process: ClientProcess, refusals: Refusals, *, announces_roles: bool) -> None:
+        self._process, self._refusals, self._announces_roles = process, refusals, announces_roles
+        self._table: TableRows | None = None  # the last one that the dump has defined
+        self._stored = 0  # the rows that this session has put into it
+        self._missing: set[tuple[str, str]] = set()
+        self._roles: set[bytes] = set()
+        self._insert = bytearray()  # the start of the rows that were sent, and are not committed yet
+
+    def run(self, piece: DumpPiece) -> None:
+        """Run the dump's next piece."""
+        process, kind = self._process, piece.kind
+        try:
+            if kind in _OF_A_TABLE and (piece.database, piece.table) in self._missing:
+                self.skip_lines(piece.text.count(b"\n"))
+            elif kind in _ROWS:
+                self._run_rows(piece)
+            elif kind in (PieceKind.COMMENT, PieceKind.DELIMITER, PieceKind.UNREAD):
+                process.send(piece.text)
+                process.check()
+                if kind is PieceKind.DELIMITER:
+                    process.delimiter = piece.text.split()[1]
+            else:
+                self._run_statements(piece)
+        except QueryError as error:
+            raise process.failure_at(ClientError(process.line, error)) from None
+
+    def skip_lines(self, count: int) -> None:
+        """Allow for lines of the dump that are not sent, so that errors name the right one."""
+        self._process.skip_lines(count)
+
+    def inserter(self, piece: DumpPiece) -> Callable[[RunStatement], None]:
+        """Return the work by which another connection inserts rows into the InnoDB table that was defined last."""
+        assert self._table is not None
+        return (lambda _: None) if self._table.name in self._missing else partial(self._table.insert, piece.text)
+
+    def commit_and_select(self, expressions: Sequence[str]) -> list[str]:
+        """Commit, and return the values of some expressions."""
+        return self._process.ask(expressions, [b"COMMIT"])
+
+    def finish(self) -> None:
+        """Wait until the client has run all that was sent, and has ended."""
+        self._process.finish()
+
+    def _run_rows(self, piece: DumpPiece) -> None:
+        process, table = self._process, self._table
+        process.send(piece.text)
+        if len(self._insert) < _KEPT_BYTES:
+            self._insert += piece.text
+        if not piece.text.endswith(b";\n"):
+            return
+        sql, self._insert = self._insert, bytearray()
+        self._commit_rows()
+        for found in process.take_errors():
+            if table is None or table.name != (piece.database, piece.table) or not sql.startswith(_INSERTS):
+                raise process.failure_at(found)
+            table.recover(bytes(sql), found.error, self._execute, partial(self._count_kept, table))
+
+    def _commit_rows(self, own: bytes = b"") -> None:
+        (count,) = self._process.ask(["@kingbus_rows"], [b"SET @kingbus_rows = ROW_COUNT()", b"COMMIT"], own)
+        self._stored += max(0, int(count))
+
+    def _count_kept(self, table: TableRows) -> int:
+        if table.definition.engine == "innodb":
+            return 0
+        history = " FOR SYSTEM_TIME ALL" if table.definition.is_versioned else ""
+        (count,) = self._process.ask([f"(SELECT COUNT(*) FROM {quote_name(table.name[1])}{history})"])
+        before, self._stored = self._stored, int(count)
+        return max(0, self._stored - before)
+
+    def _execute(self, sql: bytes) -> None:
+        """Run a statement that is not the dump's. Raises QueryError."""
+        self._commit_rows(b"%b%b\n" % (sql, self._process.delimiter))
+        if errors := self._process.take_errors():
+            raise errors[0].error
+
+    def _run_statements(self, piece: DumpPiece) -> None:
+        process, first_line = self._process, self._process.line
+        if piece.kind is PieceKind.CREATE_TABLE:
+            self._table = None if piece.database in SYSTEM_SCHEMAS else TableRows(piece, self._refusals)
+            self._stored = 0
+        if self._announces_roles:
+            for role in preconditions.defining_roles(piece.text) - self._roles:
+                preconditions.announce_role(self._execute, role)
+                self._roles.add(role)
+        with preconditions.before_events_expire(self._execute, piece.text):
+            process.send(piece.text)
+            process.ask()
+            errors = process.take_errors()
+        for found in errors:
+            self._handle_error(piece, _statement_at(piece, found.line - first_line), found)
+
+    def _handle_error(self, piece: DumpPiece, sql: bytes, found: ClientError) -> None:
+        kind, name = _subject(sql, piece.database)
+        if not kind or (kind == "TABLE" and piece.database in SYSTEM_SCHEMAS):
+            raise self._process.failure_at(found)
+        if kind == "TRIGGER" and found.error.code == ER.BAD_FIELD_ERROR:
+            delimiter = _delimiter(piece)
+            with preconditions.with_dropped_columns(self._execute, sql):
+                self._process.ask(own=b"DELIMITER %b\n%b%b\nDELIMITER ;\n" % (delimiter, sql, delimiter))
+                errors = self._process.take_errors()
+            if not errors:
+                return
+        if piece.kind is PieceKind.CREATE_TABLE:
+            self._missing.add((piece.database, piece.table))
+        label = f"{kind.lower()} {name or f'at line {found.line}'}"
+        self._refusals.add_object(label, sql, found.error)
+
+
+def _delimiter(piece: DumpPiece) -> bytes:
+    return piece.text.split(maxsplit=2)[1] if piece.kind is PieceKind.PROGRAM else b";"
+
+
+def _statement_at(piece: DumpPiece, line: int) -> bytes:
+    """Return the statement that begins after so many lines. The dump tools put all events into one piece."""
+    if piece.kind is not PieceKind.PROGRAM:
+        return piece.text.rstrip().removesuffix(b";")
+    return piece.text.split(b"\n", max(1, line))[-1].partition(_delimiter(piece) + b"\n")[0]
+
+
+def _subject(sql: bytes, database: str) -> tuple[str, str]:
+    """Return the kind of the object that a statement defines, and its name if it has one in a database. The kind is ''
+    if the rest of the dump may rely on the statement.
+    """
+    try:
+        tokens = Tokens(sql.decode(errors="replace"), database, ANSI_QUOTES, truncated=False)
+        verb, kind, *_ = read_kind(tokens)
+        if verb == "GRANT":
+            return verb, ""
+        if verb not in ("CREATE", "ALTER") or kind in ("DATABASE", "SCHEMA"):
+            return "", ""
+        if kind not in _NAMED_IN_DATABASE:
+            return kind, ""
+        if kind == "PACKAGE" and tokens.skip("BODY"):
+            kind = "PACKAGE BODY"
+        tokens.skip("IF", "NOT", "EXISTS")
+        return kind, str(tokens.name())
+    except NotUnderstoodError:
+        return "", ""
