@@ -63,6 +63,7 @@ class NewReplica:
         self._context, self._session, self._cluster, self._options = context, session, cluster, options
         self._observer, self._source_login = session.observer, source_login(session, options)
         self._source_variables = stored_variables(cluster.state.metadata)
+        self.lag = 0.0  # see `catch_up`
 
     def check(self, account: ReplicationAccount) -> None:
         """Refuse what would keep `add` from filling the server once that is empty, and has a free server_id."""
@@ -79,7 +80,7 @@ class NewReplica:
             if filtered := cluster.find_filtered(session):
                 remedy = "To make it a full replica, empty it first"
                 raise OperationError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
-            catch_up(session, cluster)
+            self.lag = catch_up(session, cluster)
             for mark in read_marks(session):
                 self._observer.note(
                     f"{session.address} {describe_mark(session, mark)}. {mark.remedy(session.address)}."
@@ -88,7 +89,7 @@ class NewReplica:
         plan = self._fill(Command.ADD, lambda: None)
         with self._final_accounts():
             attach(session, cluster, account, self._start_position(plan))
-            catch_up(session, cluster)
+            self.lag = catch_up(session, cluster)
             self.compare_clone()
             report = FillReport.read(session)
             self._observer.step("Delete the journal")
@@ -131,7 +132,7 @@ class NewReplica:
         elif report.proof is Proof.CLONED:
             self._observer.step(f"Compare {session.address} with {report.origin}")
             compare_with_donor(session, self._source_login, self._cluster.source, report, accept_differences=accepts)
-            catch_up(session, self._cluster)  # a comparison that was not possible must not hide an error there
+            self.lag = catch_up(session, self._cluster)  # a failed comparison must not hide an error there
 
     def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
         session = self._session
