@@ -63,10 +63,10 @@ class ArchiveCache:
         """Stop downloading. With `wait`, let the downloads in progress finish."""
         self._pool.shutdown(wait=wait, cancel_futures=True)
 
-    def fetch(self, index: int, seconds: float = 60.0) -> None:
+    def fetch(self, index: int, seconds: float = 60.0, *, read_ahead: bool = True) -> None:
         """Wait until the object that holds entry `index` is in the cache. Raises RetryLaterError."""
         try:
-            obj = self._fetch(index, seconds, read_ahead=True)
+            obj = self._fetch(index, seconds, read_ahead=read_ahead)
         except (StoreError, OSError) as error:
             self._failed = (index, time.monotonic())
             raise RetryLaterError(f"cannot read binlogs from the archive: {self._record_failure(error)}") from error
