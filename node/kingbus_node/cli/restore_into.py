@@ -82,7 +82,7 @@ def _describe(plan: RestorePlan, server: Address) -> Iterator[str]:
         return
     yield f"Plan for {server}:"
     if plan.journal is not None:
-        continues = plan.dump is None or plan.is_loaded
+        continues = plan.dump is None or plan.is_loaded or plan.is_begun
         yield "  Continue the unfinished restore." if continues else "  Delete the data of the unfinished restore."
     if plan.tables is not None:
         yield from _describe_tables(plan.tables)
@@ -121,6 +121,9 @@ def _describe_load(plan: RestorePlan, dump: SqlDump) -> str:
     if plan.is_loaded:
         return f"  Keep backup {dump.name}, which is loaded already, and finish its comparison."
     about = output.size(dump.size) if dump.taken is None else f"{output.utc(dump.taken)}, {output.size(dump.size)}"
+    if plan.is_begun:
+        accounts = "It replaces the accounts" if plan.tables is None else "The accounts stay as they are"
+        return f"  Load backup {dump.name} ({about}), except the tables that prove to be complete. {accounts}."
     if plan.tables is None:
         return f"  Load backup {dump.name} ({about}). It replaces the accounts."
     return f"  Load them from backup {dump.name} ({about}). The accounts stay as they are."

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
@@ -13,7 +13,7 @@ from kingbus_node.dbserver.queries import Queries
 
 SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA, *map(str, Mark))
 SYSTEM_SCHEMAS_SQL: Final = ", ".join(map(quote, SYSTEM_SCHEMAS))
-_DROP_TIMEOUT: Final = 3600.0
+DROP_TIMEOUT: Final = 3600.0
 
 
 def list_databases(server: Queries) -> list[str]:
@@ -38,13 +38,13 @@ def is_empty(server: Queries) -> bool:
     )
 
 
-def drop_databases(server: Executor) -> None:
-    """Drop all of `list_databases`, after rolling back the prepared XA transactions that would block that."""
+def drop_databases(server: Executor, but: Collection[str] = ()) -> None:
+    """Drop `list_databases`, `but` some, after rolling back the prepared XA transactions that would block that."""
     server.run(
         *(f"XA ROLLBACK {xid}" for xid in prepared_xa(server)),
         "SET SESSION foreign_key_checks = 0",
-        *(f"DROP DATABASE {quote_name(name)}" for name in list_databases(server)),
-        timeout=_DROP_TIMEOUT,
+        *(f"DROP DATABASE {quote_name(name)}" for name in list_databases(server) if name not in but),
+        timeout=DROP_TIMEOUT,
     )
 
 

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
+from itertools import dropwhile
+from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName, Scope
-from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.copies.loading.outline import SESSION, DumpOutline, OutlineEntry
+from kingbus_node.jobs.copies.loading.pieces import PieceKind, read_pieces
+from kingbus_node.jobs.copies.sql_dump import SqlDump
+
+_CHUNK: Final = 1 << 20
 
 
 class DumpContents:
@@ -21,6 +26,7 @@ class DumpContents:
         """
         stored = DumpOutline.decode(dump.outline())
         self._dump, self._outline = dump, stored or DumpOutline()
+        self._can_skip = stored is not None and dump.parts is not None
         if stored is None:
             for _ in self._outline.collect(dump.chunks()):
                 tick()
@@ -37,23 +43,56 @@ class DumpContents:
 
     def only(self, scope: Scope) -> SqlDump:
         """Return the dump of the databases, tables and triggers in `scope`. It has no other object, and no GTIDs."""
+        return self._assemble(lambda: self._entries(scope))
+
+    def without(self, tables: Collection[ObjectName], scope: Scope | None) -> SqlDump:
+        """Return the dump for a server that has some of its tables, but not their triggers and statistics. `scope`: the
+        one with which `only` has made this dump, if it has.
+        """
+
+        def is_skipped(entry: OutlineEntry) -> bool:
+            return bool(entry.end) and _object_of(entry) in tables
+
+        def entries() -> Iterator[OutlineEntry]:
+            found = self._around(skipped[0].start, skipped[-1].stop) if scope is None else self._entries(scope)
+            return (entry for entry in found if not is_skipped(entry))
+
+        skipped = [range(entry.start, entry.end) for entry in self._outline.entries() if is_skipped(entry)]
+        if skipped and self._can_skip:
+            dump = self._assemble(entries)
+        else:
+            dump = replace(self._dump, size=self._dump.size - sum(map(len, skipped)))
+        return replace(dump, chunks=lambda: _leave_out(tables, dump.chunks()))
+
+    def _around(self, start: int, end: int) -> Iterator[OutlineEntry]:
+        """Yield the whole dump: the entries from the rows at `start` to those up to `end`, and the rest as byte ranges.
+        Between its first and last table, a backup has no statement that its outline lacks.
+        """
+        yield OutlineEntry(SESSION, end=start)
+        for entry in dropwhile(lambda entry: entry.start != start, self._outline.entries()):
+            yield entry
+            if entry.end == end:
+                break
+        yield OutlineEntry(SESSION, start=end, end=self._dump.size)
+
+    def _assemble(self, entries: Callable[[], Iterable[OutlineEntry]]) -> SqlDump:
         ranges, size = [], 0
-        for entry in self._entries(scope):
+        for entry in entries():
             size += len(entry.sql) + entry.end - entry.start
-            if entry.end:
+            if entry.end > entry.start:
                 ranges.append(range(entry.start, entry.end))
-        return replace(self._dump, size=size, chunks=lambda: self._chunks(scope, ranges))
+        return replace(self._dump, size=size, chunks=lambda: self._chunks(entries(), ranges))
 
     def _entries(self, scope: Scope) -> Iterator[OutlineEntry]:
         for entry in self._outline.entries():
             if entry.kind == SESSION or ((name := _object_of(entry)) is not None and scope(name)):
                 yield entry
 
-    def _chunks(self, scope: Scope, ranges: Sequence[range]) -> Iterator[bytes]:
+    def _chunks(self, entries: Iterable[OutlineEntry], ranges: Sequence[range]) -> Iterator[bytes]:
         dump = self._dump
         parts = _with_offsets(dump.chunks()) if dump.parts is None else dump.parts(ranges)
         offset, data = 0, b""
-        for entry in self._entries(scope):
+        for entry in entries:
             if entry.sql:
                 yield entry.sql.encode("latin-1")
             at = entry.start
@@ -67,6 +106,18 @@ class DumpContents:
                 yield rows  # even if empty: the load keeps its connections alive between chunks
         for _ in parts:  # a file is checked only at its end
             yield b""
+
+
+def _leave_out(tables: Collection[ObjectName], chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a dump without the statements that create and fill some tables."""
+    kept, read = list[bytes](), 0
+    for kind, text, database, table in read_pieces(chunks):
+        if kind is PieceKind.UPKEEP or ObjectName.of_table(database, table) not in tables:
+            kept.append(text)
+        if (read := read + len(text)) >= _CHUNK:
+            yield b"".join(kept)
+            kept, read = [], 0
+    yield b"".join(kept)
 
 
 def _object_of(entry: OutlineEntry) -> ObjectName | None:

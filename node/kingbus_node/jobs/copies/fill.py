@@ -4,24 +4,26 @@ server's journal, so that the command can be killed at any point and run again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+import contextlib
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.dbserver.dba.databases import drop_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import ClientProgram
 from kingbus_node.dbserver.dba.managed_copy import FORGET_MANAGED_COPY, ManagedCopy
 from kingbus_node.dbserver.dba.position import reset_gtids
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings, set_statements
-from kingbus_node.dbserver.fingerprints.model import Fingerprints, Scope, everything
+from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
+from kingbus_node.dbserver.fingerprints.model import Fingerprints, Kind, ObjectName, Scope, everything
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.accounts import account_warnings
+from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.histograms import Histograms
 from kingbus_node.jobs.copies.journal import CommandRecord
 from kingbus_node.jobs.copies.load import SET_BY_DUMPS, load_dump
@@ -32,7 +34,10 @@ from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.proof import compare_load, leave_unproven
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.skipped import FORGET_SKIPPED
+from kingbus_node.jobs.copies.sql_dump import SqlDump as SqlDump
+from kingbus_node.jobs.copies.whole_tables import drop_all_but, find_whole_tables
 
+_FAILED: Final = "The load has failed."  # stored
 _LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
 
 
@@ -56,23 +61,6 @@ class FillJournal(CommandRecord):
 
     def __post_init__(self) -> None:
         self.phase = Phase(self.phase)
-
-
-@dataclass(frozen=True, slots=True)
-class SqlDump:
-    """A dump to load. `name` is a backup's id, a file's name, or the address of the server that is being dumped."""
-
-    name: str
-    size: int  # 0 if unknown
-    taken: float | None  # Unix seconds
-    chunks: Callable[[], Iterator[bytes]]
-    version: tuple[int, ...]  # of the server whose system tables it has; () if none
-    fingerprints: Callable[[], Fingerprints | None] = lambda: None
-    """Returns those of the dump's snapshot, if it has any. A streamed dump has them only once it has ended."""
-    outline: Callable[[], Iterable[bytes]] = tuple
-    """Returns the chunks of its stored `DumpOutline`, if it has one."""
-    parts: Callable[[Sequence[range]], Iterator[tuple[int, bytes]]] | None = None
-    """Yields only the chunks that have these ascending byte ranges, each with its offset."""
 
 
 def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) -> None:
@@ -120,7 +108,8 @@ def replace_data(
     lacks_data: bool = False,
 ) -> FillReport:
     """Empty a server that does not replicate, load the dump, compare the two, and then give the server the `gtids`. A
-    load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted.
+    load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted. One
+    that was interrupted continues.
 
     `position` returns the dump's, if GTIDs will not do. `users`: those that the command may log in as, besides the
     session's. `keep_login`: the session's account stays as it is. `only`: the dump has just these objects, and no
@@ -131,7 +120,9 @@ def replace_data(
     expected, unreadable = _read_fingerprints(dump, accept_differences=accept_differences)
     if not has_whole_load(session, dump, accept_differences=accept_differences):
         own = None if only else OwnParts.remember(session, record.command, users, keep_login=keep_login)
-        report = _load(session, client, dump, own, connections)
+        kept, rest = _divide(session, dump, expected, only)
+        with _noting_failure(session, dump):
+            report = _load(session, client, rest, own, connections, kept)
         report.gtids, report.position = str(gtids()), str(position() or "")
         session.run(report.statement())
         if expected is None and not unreadable:
@@ -172,6 +163,61 @@ def has_whole_load(session: DbaSession, dump: SqlDump, *, accept_differences: bo
     return earlier is Proof.DIFFERS and accept_differences
 
 
+def has_partial_load(session: DbaSession, dump: SqlDump) -> bool:
+    """Return whether an earlier run has emptied the server for this dump, and has not finished loading it. Raises
+    OperationError and ServerError.
+    """
+    report = FillReport.read(session)
+    return report.origin == dump.name and _is_partial(report)
+
+
+def preferred_dump(session: DbaSession, *, accept_differences: bool) -> str:
+    """Return the name of the dump whose load a newer backup is no reason to give up, or ''. Raises as above."""
+    report = FillReport.read(session)
+    is_loaded = report.proof is Proof.LOADED or (report.proof is Proof.DIFFERS and accept_differences)
+    return report.origin if is_loaded or (_is_partial(report) and _FAILED not in report.remarks) else ""
+
+
+def _is_partial(report: FillReport) -> bool:
+    return report.proof is Proof.NOT_COMPARED and report.gtids is None
+
+
+def _divide(
+    session: DbaSession, dump: SqlDump, expected: Fingerprints | None, only: Scope | None
+) -> tuple[Collection[ObjectName], SqlDump]:
+    """Return the tables that an interrupted load has completed, and the dump of all else."""
+    if expected is None or not has_partial_load(session, dump):
+        return (), dump
+    expected = expected.within(only or everything)
+    try:
+        kept = find_whole_tables(session, expected)
+        rest = DumpContents(dump, session.tick).without(kept, only) if kept else dump
+    except (QueryError, Refused, OperationError) as error:
+        if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
+            raise
+        session.observer.note(f"The interrupted load cannot continue, so it starts again: {error}.")
+        return (), dump
+    total = sum(name.kind is Kind.TABLE for name in expected.objects)
+    session.observer.note(
+        f"Continuing the interrupted load: {len(kept):,} of {total:,} tables are complete, and are not loaded again."
+    )
+    return kept, rest
+
+
+@contextlib.contextmanager
+def _noting_failure(session: DbaSession, dump: SqlDump) -> Iterator[None]:
+    """Record a failure that may be the dump's fault, so that the next run takes a newer backup if there is one."""
+    try:
+        yield
+    except OperationError as error:
+        if error.reason in (Reason.LOAD, Reason.BACKUP):
+            session.observer.check_interrupt()  # Ctrl-C makes the client fail too
+            with contextlib.suppress(ServerError):  # and so does the loss of the server
+                if has_partial_load(session, dump):
+                    session.run(FillReport(origin=dump.name, remarks=[_FAILED]).statement())
+        raise
+
+
 def _read_fingerprints(dump: SqlDump, *, accept_differences: bool) -> tuple[Fingerprints | None, str]:
     """Return the dump's fingerprints, if it has any, or else why they are missing, if the user has to accept that."""
     try:
@@ -183,9 +229,16 @@ def _read_fingerprints(dump: SqlDump, *, accept_differences: bool) -> tuple[Fing
 
 
 def _load(
-    session: DbaSession, client: ClientProgram, dump: SqlDump, own: OwnParts | None, connections: int
+    session: DbaSession,
+    client: ClientProgram,
+    dump: SqlDump,
+    own: OwnParts | None,
+    connections: int,
+    kept: Collection[ObjectName],
 ) -> FillReport:
-    """Replace the server's data with the dump's. Replace its accounts too if it has `own` parts, except for those."""
+    """Replace the server's data, except the `kept` tables, with the dump's. Replace its accounts too if it has `own`
+    parts, except for those.
+    """
     report, histograms = FillReport(Proof.LOADED, dump.name), Histograms()
 
     def tick(sent: int) -> None:
@@ -206,9 +259,12 @@ def _load(
         if own is not None and (names := [*map(str, own.accounts), *own.extensions.names]):
             session.observer.note(f"Then the server gets back its own {', '.join(names)}.")
 
-    session.run(FillReport().statement(), FORGET_KEPT, FORGET_MANAGED_COPY, FORGET_SKIPPED)
+    # Fingerprints lack counters and storage options, so a report names the dump only while all tables are from it.
+    begun = FillReport(origin=dump.name)
+    session.run((begun if kept else FillReport()).statement(), FORGET_KEPT, FORGET_MANAGED_COPY, FORGET_SKIPPED)
     reset_gtids(session)
-    drop_databases(session)
+    drop_all_but(session, kept)
+    session.run(begun.statement())
     remove_marks(session, *Mark)  # before the load, because a dump of a marked server brings that mark
     session.perform(load, show)
     # A dump that was taken with --master-data sets up the default channel.

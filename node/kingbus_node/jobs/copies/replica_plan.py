@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus_node.archive.backups import Backup
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
@@ -27,7 +29,7 @@ from kingbus_node.jobs.copies.backups import choose_backup, unusable
 from kingbus_node.jobs.copies.clone import clone_obstacle
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump, check_donor
-from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump
+from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, preferred_dump
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import open_backups
 from kingbus_node.jobs.copies.journal import Command, restart_mark, unfinished_command
@@ -70,8 +72,8 @@ def plan_replica(
     *,
     is_early: bool = False,
 ) -> ReplicaPlan:
-    """Return the plan. `stack` closes its donor. `is_early`: the server may yet be emptied, and get another server_id.
-    Raises OperationError, ServerError and StoreError.
+    """Return the plan. Its donor or backup can be used until `stack` is closed. `is_early`: the server may yet be
+    emptied, and get another server_id. Raises OperationError, ServerError and StoreError.
     """
     variables, record = session.variables(), _read_record(session, command)
     is_new = record is None and command is Command.ADD and not is_early
@@ -90,7 +92,9 @@ def plan_replica(
         return FillJournal(Phase.LOADING, name, server_id, settings, command=command)
 
     if options.donor is None:
-        dump, backup = _choose_backup(context, session, cluster, options)
+        catalog = open_backups(context, cluster, options)
+        dump, backup = _choose_backup(catalog, session, cluster, options)
+        stack.enter_context(outlasting_outages(catalog.bucket, session.tick))
         find_client(session)
         at = FilePosition.match(backup.position)
         check_replica_time_zone(session, cluster, backup.at_most, at)
@@ -183,7 +187,7 @@ def _can_continue(session: DbaSession, cluster: ClusterView, options: FillOption
 
 
 def _choose_backup(
-    context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions
+    catalog: ArchiveCatalog, session: DbaSession, cluster: ClusterView, options: FillOptions
 ) -> tuple[SqlDump, Backup]:
     state = cluster.state
     archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
@@ -211,9 +215,8 @@ def _choose_backup(
         "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "
         f"create`, or copy a running server, as with --from {cluster.source}"
     )
-    catalog, earlier = open_backups(context, cluster, options), FillReport.read(session)
-    is_loaded = earlier.proof is Proof.LOADED or (earlier.proof is Proof.DIFFERS and options.accept_differences)
-    if is_loaded and options.backup is None:  # a newer backup is no reason to load again
+    earlier = preferred_dump(session, accept_differences=options.accept_differences)
+    if earlier and options.backup is None:
         with contextlib.suppress(OperationError):
-            return choose_backup(catalog, session, earlier.origin, find_start, if_none)
+            return choose_backup(catalog, session, earlier, find_start, if_none)
     return choose_backup(catalog, session, options.backup, find_start, if_none)

@@ -33,7 +33,7 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.sessions import read_application_users
 from kingbus_node.dbserver.facts.variables import Variables, read_status
 from kingbus_node.jobs.copies.dump_contents import DumpContents
-from kingbus_node.jobs.copies.fill import Phase, SqlDump, has_whole_load
+from kingbus_node.jobs.copies.fill import Phase, SqlDump, has_partial_load, has_whole_load, preferred_dump
 from kingbus_node.jobs.copies.history import History, check_archive_history
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import find_client
@@ -79,6 +79,7 @@ class RestorePlan:
     dump: SqlDump | None  # to load after emptying the server
     client: ClientProgram | None  # loads it
     is_loaded: bool  # an earlier run has loaded all of `dump`, and has stopped at the comparison
+    is_begun: bool  # an earlier run has loaded a part of `dump`, whose complete tables are kept
     tables: TableSelection | None  # None for the whole server
     journal: RestoreJournal | None  # of an unfinished restore
     variables: Variables  # as they are now
@@ -131,9 +132,11 @@ class RestorePlanner:
         elif resumed := self._start_on_server(skipped, end):
             start = resumed
         else:
-            dump, start = self._choose_dump(self._request.backup, skipped)
+            dump, start = self._choose_dump_again(skipped)
         exact = exact_settings(variables, source)
         is_ordered = _has_one_order(start.position, end)
+        accepts, key = self._request.accept_differences, "" if tables is None else tables.key
+        same = dump if self._journal is not None and self._journal.tables == key else None
         return RestorePlan(
             start=start,
             end=end,
@@ -141,7 +144,8 @@ class RestorePlanner:
             skipped=skipped,
             dump=dump,
             client=None if dump is None else find_client(session),
-            is_loaded=dump is not None and self._is_loaded(dump, tables),
+            is_loaded=same is not None and has_whole_load(session, same, accept_differences=accepts),
+            is_begun=same is not None and is_backup_id(same.name) and has_partial_load(session, same),
             tables=tables,
             journal=self._journal,
             variables=variables,
@@ -156,11 +160,6 @@ class RestorePlanner:
     def _choose_dump(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump, ReplayStart]:
         accepts = self._request.accept_differences
         return choose_dump(self._restore, self._session, wanted, skipped, accept_partial=accepts)
-
-    def _is_loaded(self, dump: SqlDump, tables: TableSelection | None) -> bool:
-        if self._journal is None or self._journal.tables != ("" if tables is None else tables.key):
-            return False
-        return has_whole_load(self._session, dump, accept_differences=self._request.accept_differences)
 
     def _plan_tables(self, skipped: list[str], end: ExecutedSet) -> tuple[SqlDump | None, ReplayStart, TableSelection]:
         """Return the part of a backup to load, unless the server has it; the start of the replay; and the tables."""
@@ -204,9 +203,12 @@ class RestorePlanner:
         journal, wanted = self._journal, self._request.backup
         if wanted == NO_BACKUP:
             raise OperationError("--table loads its tables from a backup. Leave out --backup none", Reason.BACKUP)
-        if wanted is None and journal is not None and is_backup_id(journal.backup):
+        earlier = preferred_dump(self._session, accept_differences=self._request.accept_differences)
+        if self._request.tables and journal is not None and journal.phase is not Phase.LOADING:
+            earlier = journal.backup
+        if wanted is None and is_backup_id(earlier):
             with suppress(OperationError):
-                return self._choose_dump(journal.backup, skipped)
+                return self._choose_dump(earlier, skipped)
         return self._choose_dump(wanted, skipped)
 
     def _system_zone(self, source: SourceVariables, start: ReplayStart, skipped: list[str]) -> str | None:

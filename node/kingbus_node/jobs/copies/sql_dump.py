@@ -1,0 +1,25 @@
+"""The input of a load, from a backup, a file or a running server."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from kingbus_node.dbserver.fingerprints.model import Fingerprints
+
+
+@dataclass(frozen=True, slots=True)
+class SqlDump:
+    """A dump to load. `name` is a backup's id, a file's name, or the address of the server that is being dumped."""
+
+    name: str
+    size: int  # 0 if unknown
+    taken: float | None  # Unix seconds
+    chunks: Callable[[], Iterator[bytes]]
+    version: tuple[int, ...]  # of the server whose system tables it has; () if none
+    fingerprints: Callable[[], Fingerprints | None] = lambda: None
+    """Returns those of the dump's snapshot, if it has any. A streamed dump has them only once it has ended."""
+    outline: Callable[[], Iterable[bytes]] = tuple
+    """Returns the chunks of its stored `DumpOutline`, if it has one."""
+    parts: Callable[[Sequence[range]], Iterator[tuple[int, bytes]]] | None = None
+    """Yields only the chunks that have these ascending byte ranges, each with its offset."""
