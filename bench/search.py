@@ -11,15 +11,11 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import re
 import shlex
 import struct
-import subprocess
-import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import accumulate, chain, groupby, pairwise
-from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
@@ -31,7 +27,7 @@ from support.servers.archives import wait_archived
 from support.servers.chain import SOURCE, Chain
 from support.servers.long_runs import progress_printer, temporary_pool
 from support.servers.nodes import NodeProcess
-from support.servers.raw import environment
+from support.servers.processes import Usage, measure
 from support.servers.workload import Workload
 from unit.store.samples import write
 
@@ -85,12 +81,6 @@ _ROUND = (
     "UPDATE orders SET state = 'paid' WHERE state = 'new'",
     "DELETE FROM orders LIMIT 5000",
 )
-
-
-class _Result(NamedTuple):
-    seconds: float
-    cpu_seconds: float
-    megabytes: float  # peak resident memory
 
 
 def _write_sample(source: Server, rounds: int) -> list[list[bytes]]:
@@ -187,19 +177,6 @@ def _fill(node: NodeProcess, archive: ArchiveSettings, copies: _Copies, count: i
     wait_until(lambda: open_archive(archive).lookup(last), 120 + 3 * count, "the copies to be archived", interval=2)
 
 
-def _measure(command: Sequence[str], output: Path) -> _Result:
-    """Run a command. Its peak memory is polled, because the kernel's figure for a child includes this process's."""
-    started, peak = time.monotonic(), 0
-    with output.open("wb") as out, subprocess.Popen(command, stdout=out, env=environment()) as process:
-        while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
-            with suppress(OSError):
-                found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())
-                peak = peak if found is None else int(found[1]) * 1024
-            time.sleep(0.01)
-    assert ended[1] == 0, f"{shlex.join(command)} failed"
-    return _Result(time.monotonic() - started, ended[2].ru_utime + ended[2].ru_stime, peak / 1e6)
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--megabytes", type=int, default=1000, help="of binlogs; needs 2.5 times that on disk")
@@ -219,23 +196,23 @@ def main() -> None:
         cluster = ("--admin", f"http://127.0.0.1:{node.admin_port}")
         inputs = {"a node": cluster, "the archive": ("--config", str(node.directory / "kingbus.yaml"))}
 
-        def report(name: str, result: _Result) -> None:
+        def report(name: str, result: Usage) -> None:
             rate = count * copies.size / 1e6 / result.seconds
             log(f"{name}: {result.seconds:.1f} s, {rate:.0f} MB/s, {result.cpu_seconds:.1f} s of its own CPU time")
 
         reference, rows = None, set()
         if not args.memory_only:
             files = pool.directory / "files"
-            _measure([*KINGBUS, "binlogs", "export", "--all", "--to", str(files), *cluster], output)
+            measure([*KINGBUS, "binlogs", "export", "--all", "--to", str(files), *cluster], output)
             decode = [str(source.binaries.binlog), "--no-defaults", "-v", "--base64-output=decode-rows"]
             decode += sorted(map(str, files.iterdir()))
             pipe = f"{shlex.join(decode)} | grep -ac '^### DELETE FROM .shop...orders.'"
             os.sync()
-            report("mysqlbinlog -v | grep", reference := _measure(["sh", "-c", pipe], output))
+            report("mysqlbinlog -v | grep", reference := measure(["sh", "-c", pipe], output))
             rows.add(int(output.read_text()))
         for name, options in inputs.items():
             os.sync()
-            result = _measure([*KINGBUS, "binlogs", "search", *_QUERY, "-o", "json", *options], output)
+            result = measure([*KINGBUS, "binlogs", "search", *_QUERY, "-o", "json", *options], output)
             report(f"search of {name}", result)
             rows.add(sum(change["rows"] for change in json.loads(output.read_text())))
             assert len(rows) == 1, f"the numbers of deleted rows differ: {rows}"

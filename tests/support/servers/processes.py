@@ -1,11 +1,37 @@
-"""The memory and CPU usage of a node's processes, from proc(5)."""
+"""The memory and CPU usage of a command or a node's processes, from proc(5)."""
 
 from __future__ import annotations
 
 import os
+import re
+import shlex
+import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from support.servers.nodes import NodeProcess
+
+
+class Usage(NamedTuple):
+    seconds: float
+    cpu_seconds: float
+    megabytes: float  # peak resident memory
+
+
+def measure(command: Sequence[str], output: Path, env: Mapping[str, str] | None = None) -> Usage:
+    """Run a command. Its peak memory is polled, because the kernel's figure for a child includes this process's."""
+    started, peak = time.monotonic(), 0
+    with output.open("wb") as out, subprocess.Popen(command, stdout=out, env=env) as process:
+        while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
+            with suppress(OSError):
+                found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())
+                peak = peak if found is None else int(found[1]) * 1024
+            time.sleep(0.01)
+    assert ended[1] == 0, f"{shlex.join(command)} failed: {output.read_text()[-2000:]}"
+    return Usage(time.monotonic() - started, ended[2].ru_utime + ended[2].ru_stime, peak / 1e6)
 
 
 def peak_memory(node: NodeProcess) -> dict[int, int]:
