@@ -52,9 +52,10 @@ def spoiling(module, step: str, server: Server):
     real = getattr(module, step)
 
     def spoil(*arguments):
-        real(*arguments)
+        result = real(*arguments)
         is_locked = server.sql("SHOW VARIABLES WHERE variable_name = 'super_read_only' AND value = 'ON'")
         server.sql(*(["SET GLOBAL super_read_only = OFF"] if is_locked else []), UNLOGGED, SPOIL)
+        return result
 
     return mock.patch.object(module, step, spoil)
 

@@ -205,8 +205,15 @@ def test_rest_of_a_dump_that_is_not_understood_is_loaded_in_order(shop):
 
 
 def test_errors_name_the_table_or_the_line(shop):
-    with pytest.raises(OperationError, match=r"table shop\.t: Duplicate entry") as raised:
-        load(shop.server, one_table([1, 2, 3, 2, 4]))
+    def chunks():
+        head, first, *rest = one_table(range(3))
+        yield head + first
+        wait_until(lambda: ids(shop.server) == [0], 60, "the first row")
+        shop.server.sql(*(f"KILL {holder}" for holder in loaders(shop.server)))
+        yield from rest
+
+    with pytest.raises(OperationError, match=r"table shop\.t: ") as raised:
+        load(shop.server, chunks())
     assert (raised.value.reason, loaders(shop.server)) == (Reason.LOAD, [])
     for connections in (1, 4):
         with pytest.raises(OperationError, match="at line 13:"):

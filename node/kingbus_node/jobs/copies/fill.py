@@ -31,7 +31,7 @@ from kingbus_node.jobs.copies.marking import remove_marks, set_mark
 from kingbus_node.jobs.copies.own_accounts import FORGET_KEPT, put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import register_again
 from kingbus_node.jobs.copies.own_parts import OwnParts
-from kingbus_node.jobs.copies.proof import compare_load, leave_unproven
+from kingbus_node.jobs.copies.proof import compare_load, conclude, leave_unproven
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.skipped import FORGET_SKIPPED
 from kingbus_node.jobs.copies.sql_dump import SqlDump as SqlDump
@@ -145,6 +145,8 @@ def replace_data(
                     session, report, expected, accept_differences=accept_differences, scope=only or everything
                 )
             )
+        if report.proof is Proof.NOT_COMPARED and report.differences:
+            conclude(session, report, (), accept_differences=accept_differences)
     reset_gtids(session, report.gtids)  # only now: until here, the server must not look like a whole copy
     record.phase = Phase.LOADED
     session.run(report.statement(), record.statement())
@@ -246,7 +248,8 @@ def _load(
         session.keep_alive()
 
     def load() -> None:
-        load_dump(session, client, histograms.collect(dump.chunks()), dump.taken, tick, connections)
+        chunks = histograms.collect(dump.chunks())
+        report.differences = load_dump(session, client, chunks, dump.taken, tick, connections)
         if own is not None:
             report.kept_extensions = register_again(session, own.extensions)
             # On a provider's server, the accounts that may change settings and replication are all its own.

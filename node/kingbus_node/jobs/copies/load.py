@@ -14,10 +14,11 @@ from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT
 from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
-from kingbus_node.jobs.copies.loading.client import running_client
 from kingbus_node.jobs.copies.loading.connections import LoadConnections
 from kingbus_node.jobs.copies.loading.parallel import ParallelLoad
-from kingbus_node.jobs.copies.loading.pieces import read_pieces
+from kingbus_node.jobs.copies.loading.pieces import DumpPiece, PieceKind, read_pieces
+from kingbus_node.jobs.copies.loading.refusals import Refusals
+from kingbus_node.jobs.copies.loading.runner import running_client
 
 SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", "slow_query_log")
 """Global variables that a dump changes, and changes back only at its end."""
@@ -48,13 +49,13 @@ def load_dump(
     taken: float | None,
     tick: Callable[[int], None],
     connections: int = 0,
-) -> None:
-    """Load a dump outside the binlog; the caller then sets its GTIDs. `session` must hold its lock. Raises
-    OperationError, and what `chunks` raises.
+) -> list[str]:
+    """Load a dump outside the binlog; the caller then sets its GTIDs. `session` must hold its lock. Return the
+    objects and rows that the server has refused. Raises OperationError, and what `chunks` raises.
 
-    `taken`: the dump's Unix time, if known. Without it, the server drops the scheduled events that have expired since.
+    `taken`: the dump's Unix time, if known.
     `tick` is called often, with the number of bytes read, and may raise an exception to end the load.
-    `connections`: how many may insert rows at once; 0 for the default. With 1, the client gets the dump as it is.
+    `connections`: how many may insert rows at once; 0 for the default. With 1, the client runs all of the dump.
     """
     locks, read = _FURTHER_LOCKS[: connections or DEFAULT_CONNECTIONS], 0
 
@@ -76,13 +77,14 @@ def load_dump(
         except ServerError as error:  # as with max_connections, or after a dump has flushed its accounts
             session.observer.note(f"Loading with {further.count or 1} of {len(locks)} connections: {error}")
 
+    refusals = Refusals()
     further = LoadConnections(f"could not load the dump into {session.address}", check)
     try:
-        with running_client(session, client, check) as program:
-            program.send(f"{_preamble(session, LOAD_LOCK, taken)};\n".encode())
+        with running_client(session, client, check, refusals) as program:
+            program.run(DumpPiece(PieceKind.SETTING, f"{_preamble(session, LOAD_LOCK, taken)};\n".encode()))
             if len(locks) == 1:
-                for chunk in counted():
-                    program.send(chunk)
+                for piece in read_pieces(counted()):
+                    program.run(piece)
                 program.finish()
             else:
                 load = ParallelLoad(program, further, connect, session.variables())
@@ -95,6 +97,7 @@ def load_dump(
             with contextlib.suppress(ServerError):  # the next run will do it
                 _end_holders(session, locks, session.keep_alive)
     tick(read)
+    return refusals.lines()
 
 
 def _preamble(session: DbaSession, lock: str, taken: float | None) -> str:

@@ -21,9 +21,9 @@ from kingbus_node.dbserver.dba.settings import literal
 from kingbus_node.dbserver.dba.sql_dump.session import to_bytes
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.errors import QueryError
-from kingbus_node.jobs.copies.loading.client import LoadingClient
 from kingbus_node.jobs.copies.loading.connections import LoadConnections, RunStatement, TableJob
 from kingbus_node.jobs.copies.loading.pieces import DumpPiece, PieceKind
+from kingbus_node.jobs.copies.loading.runner import LoadingClient
 from kingbus_node.jobs.copies.loading.table_plan import TablePlan
 
 _INSERT_SETTINGS: Final = (
@@ -69,7 +69,6 @@ class ParallelLoad:
         self._settings: bytes | None = None  # None while the client may be running something
         self._table: _OpenTable | None = None
         self._is_by_a_tool = False  # other rows may leave out a value that depends on their order, such as their id
-        self._lines_left_out = 0  # they are sent as empty lines, so that the client's errors name the right one
 
     def add(self, piece: DumpPiece) -> None:
         """Run the dump's next piece, perhaps later."""
@@ -89,8 +88,7 @@ class ParallelLoad:
             self._end_table()
             self._table = self._open_table(piece)
             self._wait_before(piece)
-        self._client.send(b"\n" * self._lines_left_out + piece.text)
-        self._lines_left_out = 0
+        self._client.run(piece)
         if kind is not PieceKind.COMMENT:
             self._settings = None
 
@@ -132,7 +130,7 @@ class ParallelLoad:
             self._connections.submit(TableJob(table.name, (*setup, b"SET foreign_key_checks = 1"), table.keys.drop))
         # MariaDB locks an empty table for its first INSERT.
         is_alone, table.setup = not (table.plan.any_order and table.setup), setup
-        self._connections.submit(TableJob(table.name, setup, lambda run: run(piece.text), len(piece.text), is_alone))
+        self._connections.submit(TableJob(table.name, setup, self._client.inserter(piece), len(piece.text), is_alone))
         return True
 
     def _end_table(self) -> None:
@@ -149,13 +147,12 @@ class ParallelLoad:
         """Wait until the client has committed all that it was sent. Return a SET statement with its settings."""
         if self._settings is None:
             values = self._client.commit_and_select([f"@@SESSION.{name}" for name in self._names])
-            self._lines_left_out -= 1
             pairs = zip(self._names, values, strict=True)
             self._settings = f"{_SET} {', '.join(f'{name} = {literal(name, value)}' for name, value in pairs)}".encode()
         return self._settings
 
     def _leave_out(self, piece: DumpPiece) -> None:
-        self._lines_left_out += _count_lines(piece.text)
+        self._client.skip_lines(_count_lines(piece.text))
 
 
 class _LateKeys:
