@@ -19,6 +19,7 @@ _OF_THE_SERVER: Final = frozenset(
 )
 NO_TABLESPACE: Final = (3510, 1812)
 """ER_TABLESPACE_MISSING_WITH_NAME, and MySQL 5.7's code. The server lacks something that it can be given."""
+READ_ONLY_TRANSACTION: Final = 1792
 GONE: Final = (1146, 1305, 1360, 1539)
 """The errors for a view, routine, trigger and event that does not exist."""
 
@@ -28,3 +29,8 @@ def is_about_object(code: int) -> bool:
     report the object.
     """
     return code > 0 and code not in _OF_THE_SERVER and code not in NO_TABLESPACE
+
+
+def is_unreadable(code: int) -> bool:
+    """Return whether this error of SHOW CREATE means that a view or a program exists, and cannot be shown."""
+    return code not in GONE and (is_about_object(code) or code == READ_ONLY_TRANSACTION)

@@ -10,6 +10,8 @@ from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession
 from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.object_errors import is_unreadable
 
 _SETTINGS: Final = ("sql_mode", "time_zone", "character_set_client", "collation_connection")
 _LIBRARIES: Final = "SELECT LIBRARY_SCHEMA, 'LIBRARY', LIBRARY_NAME, '' FROM information_schema.LIBRARIES"
@@ -22,6 +24,10 @@ _NAME: Final = r"""(?:`(?:[^`]|``)*`|"(?:[^"]|"")*"|[^\s(`"@]+)"""
 _HEAD: Final = re.compile(rf"\ACREATE (?:DEFINER={_NAME}(?:@{_NAME})? )?\w+ {_NAME}(?: \w+ \w+ ON {_NAME})?")
 _RETURNS: Final = re.compile(r"\) RETURNS [^\n]*")
 _COMMENT: Final = re.compile(r" COMMENT '(?:[^'\\]|''|\\.)*'(?=\n| DO )")
+
+
+class UnreadableProgramError(OperationError):
+    """A program that the server cannot show. The dump can go on without it, with this message as a warning."""
 
 
 class Program(NamedTuple):
@@ -46,9 +52,18 @@ def write_program(session: DumpSession, program: Program, database_collation: st
     is_package = program.kind.startswith("PACKAGE")
     if is_package:
         session.query("SET SESSION sql_mode = 'ORACLE'")
-    (shown,) = session.table(f"SHOW CREATE {program.kind} {program.full_name}")
-    if is_package:
-        session.query("SET SESSION sql_mode = ''")
+    try:
+        (shown,) = session.table(f"SHOW CREATE {program.kind} {program.full_name}")
+    except QueryError as error:
+        if not is_unreadable(error.code):
+            raise
+        raise UnreadableProgramError(
+            f"The {program.kind.lower()} {program.database}.{program.name} cannot be read: {error}. The dump does not "
+            "create it, so a copy may need --accept-differences. Drop it, or create it again."
+        ) from error
+    finally:
+        if is_package:
+            session.query("SET SESSION sql_mode = ''")
     text = shown["SQL Original Statement" if program.kind == "TRIGGER" else f"Create {program.kind.title()}"]
     if not text:
         raise OperationError(

@@ -7,6 +7,7 @@ it calls, but a dump's accounts take effect only after the load. So these object
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -16,12 +17,14 @@ from kingbus_node.dbserver.dba.sql_dump.session import DumpSession, to_bytes
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSABLE_VIEW, QueryError
 from kingbus_node.dbserver.facts.table_lists import read_view_texts
+from kingbus_node.dbserver.object_errors import is_unreadable
 from kingbus_node.util.sql_syntax import NAME, STRING
 
 _REFERENCE: Final = re.compile(rf"{STRING}|({NAME})(?:\.({NAME}))?(\(?)", re.DOTALL)
 _AS_DEFINER: Final = re.compile(rf"((?:{NAME}|[^`])*? SQL SECURITY )DEFINER ")
 _PARTS: Final = re.compile(rf"((?:{NAME}|[^`])*? VIEW (?:{NAME}\.?)+ AS )(.*?)((?: WITH \w+ CHECK OPTION)?)", re.DOTALL)
 _LOST_POSITION: Final = re.compile(r"(?: by |,)''(?![^ ,)])")
+_QUERY_SHOWN: Final = 500  # characters
 _GONE: Final = "`kingbus_stale_view`"
 
 
@@ -32,6 +35,23 @@ class View:
     shown: Mapping[str, str | None]  # its row of SHOW CREATE VIEW
     query: str  # in UTF-8, and with each table's database
     is_stale: bool  # it names a table, column or function that is gone, so no server would create it
+    error: str = ""  # why the server cannot show it, if for another reason. It then counts as stale
+
+    @property
+    def warning(self) -> str:
+        """The sentences for the user about a stale view."""
+        if self.error:
+            query = textwrap.shorten(to_bytes(self.query).decode(errors="replace"), _QUERY_SHOWN)
+            return (
+                f"The view {self.database}.{self.name} cannot be read: {self.error}. The dump has its query as a "
+                "comment, and a stand-in that fails, so a copy will need --accept-differences. Drop it, or repair it "
+                f"with CREATE OR REPLACE VIEW. Its query is: {query}"
+            )
+        return (
+            f"The view {self.database}.{self.name} names a table, column or function that is gone, so no server can "
+            "create it. The dump has its definition as a comment, and a stand-in that fails alike. Drop it, or "
+            "repair it with CREATE OR REPLACE VIEW: a stand-in stays broken even if what it names comes back."
+        )
 
     @property
     def full_name(self) -> str:
@@ -68,9 +88,10 @@ def _read_view(session: DumpSession, database: str, name: str, query: str) -> Vi
         (shown,) = session.table(f"SHOW CREATE VIEW {quote_name(name)}")
         is_stale = any(code == str(ER_VIEW_INVALID) for _, code, _ in session.query("SHOW WARNINGS"))
     except QueryError as error:
-        if error.code not in UNUSABLE_VIEW:
+        if not is_unreadable(error.code):
             raise
-        return View(database, name, {}, query, is_stale=True)
+        session.release_tables()
+        return View(database, name, {}, query, is_stale=True, error="" if error.code in UNUSABLE_VIEW else str(error))
     shown = _with_positions(shown, query)
     # That warning is not reliable if the definer is missing or lacks privileges, so try the query with our own.
     if found := _PARTS.fullmatch(shown["Create View"] or ""):

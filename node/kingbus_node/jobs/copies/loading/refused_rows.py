@@ -7,6 +7,7 @@ import re
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
+from itertools import pairwise
 from typing import Final
 
 from pymysql.constants import ER
@@ -25,6 +26,9 @@ from kingbus_node.util.sql_syntax import STRING
 
 _HEAD: Final = re.compile(rb"[A-Z ]+? INTO %b (?P<columns>\((?:%b|[, ])*+\) )?VALUES" % (NAME, NAME))
 _TOKEN: Final = re.compile(rb"%b|([()])" % STRING.encode(), re.DOTALL)
+_HIDDEN_COLUMN: Final = frozenset({("(", "("), (",", "("), ("using", "hash")})
+"""The words of an index that is built on a further virtual column."""
+_IN_PLACE: Final = b", ALGORITHM = INPLACE"
 _OF_EVERY_ROW: Final = (ER.NO_SUCH_TABLE, ER.BAD_FIELD_ERROR, ER.TABLEACCESS_DENIED_ERROR)
 
 
@@ -89,20 +93,21 @@ class TableRows:
         columns = _detachable_columns(self.definition)
 
         def alter(changes: Iterator[str]) -> bytes:
-            return to_bytes(f"ALTER TABLE {quote_name(self.name[1])} {', '.join(changes)}, ALGORITHM = INPLACE")
+            return to_bytes(f"ALTER TABLE {quote_name(self.name[1])} {', '.join(changes)}")
 
         with self._altering:
-            are_dropped = bool(columns) and attempt(run, alter(f"DROP {name}" for name in columns)) is None
+            are_dropped = bool(columns) and attempt(run, alter(f"DROP {name}" for name in columns) + _IN_PLACE) is None
             yield
             adding = alter(f"ADD {clause}" for clause in columns.values())
-            if are_dropped and (error := attempt(run, adding)):
+            if are_dropped and attempt(run, adding + _IN_PLACE) and (error := attempt(run, adding)):
                 label = f"the virtual columns of {ObjectName.of_table(*self.name).label}"
                 self._refusals.add_object(label, adding, error)
 
 
 def _detachable_columns(table: CreateTable) -> dict[str, str]:
     """Return the last virtual columns that nothing else depends on: each quoted name, and the clause that adds it."""
-    if table.engine != "innodb":
+    pairs = {pair for item in table.constraints if "key" in item for pair in pairwise(item)}
+    if table.engine != "innodb" or pairs & _HIDDEN_COLUMN:
         return {}
     start = table.words.index("(")
     items = split_list(table.words[start + 1 : group_end(table.words, start) - 1])
