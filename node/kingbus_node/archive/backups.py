@@ -21,7 +21,6 @@ import re
 import secrets
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import MISSING, asdict, dataclass, fields
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -30,6 +29,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kingbus_node.archive.bucket import PAGE, Bucket, BucketError, ColdObjectError, NoObjectError
 from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_layout, read_about, read_body
+from kingbus_node.archive.patient_bucket import in_parallel
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.binlog.constants import Flavor
@@ -194,7 +194,7 @@ class BackupStore:
             return len(chunk), self.upload(_part_name(backup_id, number), {}, chunk)
 
         written = Written(0, 0, 0)
-        for size, stored in _in_parallel(partial(upload, *item) for item in enumerate(chunks)):
+        for size, stored in self._in_parallel(partial(upload, *item) for item in enumerate(chunks)):
             written = Written(written.parts + 1, written.bytes + size, written.stored_bytes + stored)
         return written
 
@@ -254,7 +254,7 @@ class BackupStore:
         """Delete a backup, finished or not. The manifest goes first, so that no half-deleted backup counts."""
         self._bucket.remove(f"{_MANIFESTS}/{backup_id}")
         names = [f"{_PARTS}/{name}" for name, _ in self._bucket.names(_PARTS, f"{backup_id}.")]
-        deque(_in_parallel(partial(self._bucket.remove, name) for name in names), maxlen=0)
+        deque(self._in_parallel(partial(self._bucket.remove, name) for name in names), maxlen=0)
 
     def add_verification(self, record: VerificationRecord) -> None:
         self.upload(f"{_MANIFESTS}/{_VERIFICATION}{record.id}", asdict(record), b"")
@@ -274,15 +274,18 @@ class BackupStore:
 
     def verifications(self) -> list[VerificationRecord]:
         """Return the readable records of ``backup verify``, oldest first."""
-        return [*filter(None, _in_parallel(partial(self.verification, key) for key in self.verification_ids()))]
+        return [*filter(None, self._in_parallel(partial(self.verification, key) for key in self.verification_ids()))]
 
     def delete_verification(self, record_id: str) -> None:
         self._bucket.remove(f"{_MANIFESTS}/{_VERIFICATION}{record_id}")
 
+    def _in_parallel(self, requests: Iterable[Callable[[], _T]]) -> Iterator[_T]:
+        return in_parallel(self._bucket, requests, _TRANSFERS)
+
     def _read_parts(self, backup: Backup, suffix: str, numbers: Iterable[int]) -> Iterator[bytes]:
         names = (_part_name(backup.id + suffix, number) for number in numbers)
         try:
-            for _, data in _in_parallel(partial(self.download, name) for name in names):
+            for _, data in self._in_parallel(partial(self.download, name) for name in names):
                 yield data
         except NoObjectError as error:
             raise ObjectError(f"backup {backup.id} is incomplete: {error}") from error
@@ -316,15 +319,3 @@ def _part_name(stem: str, number: int) -> str:
 def _known_fields(kind: type[Backup | VerificationRecord], about: Mapping[str, object]) -> dict[str, Any]:
     """Return the stored values of a dataclass, without those that a later release has added. Raises KeyError."""
     return {item.name: about[item.name] for item in fields(kind) if item.name in about or item.default is MISSING}
-
-
-def _in_parallel(jobs: Iterable[Callable[[], _T]]) -> Iterator[_T]:
-    """Yield the results of `jobs` in order. Unlike `Executor.map`, take a job only when a thread is free for it."""
-    with ThreadPoolExecutor(_TRANSFERS, "backup") as pool:
-        running: deque[Future[_T]] = deque()
-        for job in jobs:
-            running.append(pool.submit(job))
-            while running and (len(running) >= _TRANSFERS or running[0].done()):
-                yield running.popleft().result()
-        while running:
-            yield running.popleft().result()
