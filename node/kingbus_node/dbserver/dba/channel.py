@@ -123,6 +123,9 @@ class ReplicaChannel:
         end = "" if until is None else f"UNTIL master_gtid_pos = '{until}'"
         self._session.run(self._session.dialect.start_replica(self._name, end))
 
+    def start_receiver(self) -> None:
+        self._session.run(self._session.dialect.start_replica(self._name, "IO_THREAD"))
+
     def stop(self) -> None:
         if self.status() is not None:
             self._session.run(self._session.dialect.stop_replica(self._name), timeout=_STOP_TIMEOUT)

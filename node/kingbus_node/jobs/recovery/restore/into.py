@@ -6,14 +6,12 @@ Each step is first recorded in the server's journal, so that the command can be 
 from __future__ import annotations
 
 import contextlib
-import errno
 import secrets
 import sqlite3
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.binlog.errors import BinlogError
@@ -37,20 +35,20 @@ from kingbus_node.jobs.copies.fill import Phase, change_back, change_settings, r
 from kingbus_node.jobs.copies.load import end_earlier_load
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.copies.resume import resume_position, set_position
+from kingbus_node.jobs.copies.skipped import record_skipped, skipped_earlier
 from kingbus_node.jobs.recovery.restore.caveats import binlog_filter_warnings, float_warnings, numbering_warnings
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
+from kingbus_node.jobs.recovery.restore.listener import Listener
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestorePlanner, RestoreRequest
-from kingbus_node.jobs.recovery.restore.record import FORGET_SKIPPED, RestoreJournal, record_skipped, skipped_earlier
+from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.replay import Replay
 from kingbus_node.jobs.recovery.restore.scheduled_events import disable_events, read_events, restore_events
 from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange, schema_changes
-from kingbus_node.jobs.recovery.restore.served_log import Restore, one_time_account, serve_options
+from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import find_replay_start, has_gtid
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, drop_added_tables
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
-
-_ANY: Final = ("0.0.0.0", "::")
 
 
 class RestoreInto:
@@ -83,7 +81,7 @@ class RestoreInto:
         """
         if plan.is_done:
             return [*self._notes(plan)]
-        listener, password = self._listen(serve, listen, directory, plan)
+        listener = Listener(self._restore, self._session, plan, serve, listen, directory)
         record = _next_journal(plan)
         if plan.dump is not None:
             set_position(self._session, record, plan.start.at)
@@ -92,8 +90,8 @@ class RestoreInto:
         try:
             change_settings(self._session, record, plan.settings)
             if plan.dump is not None:
-                self._load(plan, record)
-            self._replay(plan, record, listener, password)
+                self._load(plan, record, listener)
+            self._replay(plan, record, listener)
             self._verify(plan)
             notes = [
                 *FillReport.read(self._session).lines(),
@@ -115,27 +113,12 @@ class RestoreInto:
             raise
         return notes
 
-    def _listen(
-        self, serve: ServeSettings, listen: Address | None, directory: Path, plan: RestorePlan
-    ) -> tuple[Address, str]:
-        """Start serving the log. Return the address that the server is to connect to, and the password."""
-        account, local = one_time_account(directory, channel.NAME), self._session.connection.local_host
-        listen = listen or Address(local, 0)
-        tables = None if plan.tables is None else plan.tables.filter
-        options = replace(serve_options(serve, listen, directory, account), system_zone=plan.system_zone, tables=tables)
-        try:
-            supervisor = self._restore.serve(options)
-        except OSError as error:
-            if error.errno != errno.EADDRNOTAVAIL:
-                raise
-            supervisor = self._restore.serve(replace(options, host=local))  # the address is forwarded to this machine
-        return Address(local if listen.host in _ANY else listen.host, supervisor.address[1]), account.password
-
-    def _load(self, plan: RestorePlan, record: RestoreJournal) -> None:
+    def _load(self, plan: RestorePlan, record: RestoreJournal, listener: Listener) -> None:
         assert plan.dump is not None
         assert plan.client is not None
         self._channel.remove()
-        self._session.run(FORGET_SKIPPED)
+        if not plan.has_replayed:
+            listener.try_connection()
         replace_data(
             self._session,
             plan.client,
@@ -149,7 +132,7 @@ class RestoreInto:
             connections=plan.request.connections,
         )
 
-    def _replay(self, plan: RestorePlan, record: RestoreJournal, listener: Address, password: str) -> None:
+    def _replay(self, plan: RestorePlan, record: RestoreJournal, listener: Listener) -> None:
         session = self._session
         if record.events is None:
             record.events = read_events(session)
@@ -161,8 +144,7 @@ class RestoreInto:
             activate_accounts(session)  # the dump's: without them, a replayed GRANT would fail
         record.phase = Phase.REPLAYING
         session.run(record.statement())
-        options = {"SSL": int(session.has_tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
-        self._channel.point_at(listener, channel.NAME, password, options, at=plan.start.at)
+        listener.point_channel(plan.start.at)
         if filters := self._channel.filters():
             record.fragile = True
             record.filters = {} if session.dialect.has_channel_filters else filters | record.filters

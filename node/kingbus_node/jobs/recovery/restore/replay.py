@@ -8,19 +8,16 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import Position
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.channels import ChannelStatus
 from kingbus_node.jobs.copies.follow import Follower, position_goal
+from kingbus_node.jobs.recovery.restore.listener import Listener
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import has_passed, locate
 from kingbus_node.jobs.recovery.restore.tables.selection import WHOLE_SERVER
-from kingbus_node.util.addresses import Address
 
-_CONNECT_TIMEOUT: Final = 20.0
-_RETRY_TIME: Final = 2.0  # after a failed attempt to connect
 _SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave it out too"
 _CANNOT_FILTER: Final = f"{WHOLE_SERVER}, if the table filter has stopped it"
 _TABLES_ADVICE: Final = {
@@ -36,7 +33,7 @@ _TABLES_ADVICE: Final = {
 class Replay(Follower):
     """One replay, through a channel that points at `listener`."""
 
-    def __init__(self, restore: Restore, session: DbaSession, plan: RestorePlan, listener: Address) -> None:
+    def __init__(self, restore: Restore, session: DbaSession, plan: RestorePlan, listener: Listener) -> None:
         super().__init__(session, ReplicaChannel(session))
         self._restore, self._plan, self._listener = restore, plan, listener
         self._offsets: dict[str, int] = {}  # the bytes before each file
@@ -78,14 +75,8 @@ class Replay(Follower):
         self._channel.stop()
 
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
-        code, error = status.receiver_error
-        if idle > (_RETRY_TIME if code else _CONNECT_TIMEOUT) and not self._restore.readers():
-            cause = f"{error} (error {code})" if code else "no answer"
-            raise OperationError(
-                f"{self._session.address} cannot connect to this command at {self._listener}: {cause}. Name an address "
-                "of this machine that it can reach with --listen",
-                Reason.REPLICATION,
-            )
+        if not self._restore.readers():
+            self._listener.check_connecting(status, idle)
 
     def _report(self, status: ChannelStatus, position: Position) -> None:  # noqa: ARG002
         file, offset = status.applied
