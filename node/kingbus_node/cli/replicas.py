@@ -90,6 +90,7 @@ def add(
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     with needs_node_extra():
         from kingbus_node.jobs.copies.add import AddReplicaRequest, add_replica
+        from kingbus_node.jobs.copies.attach import describe_lag
         from kingbus_node.jobs.copies.report import FillReport
     with job.running(server) as context:
         if password_file is None and not context.cluster.files().exists:
@@ -97,13 +98,14 @@ def add(
                 f"{job.directory} has no cluster's files. Name their directory with --to, or give --user and "
                 "--password-file"
             )
-        report = add_replica(context, AddReplicaRequest(server, fill, user, password_file, node_ca, only_check)).report
+        added = add_replica(context, AddReplicaRequest(server, fill, user, password_file, node_ca, only_check))
     if job.dry_run or only_check:
         return
+    report = added.report
     result = {"server": str(server), "action": "unchanged" if report is None else "added"}
     lines = [
         *(() if report is None else report.lines()),
-        f"{server} {'already is' if report is None else 'is'} a replica of the cluster, and has caught up.",
+        f"{server} {'already is' if report is None else 'is'} a replica of the cluster, {describe_lag(added.lag)}.",
     ]
     print_result(result | (report or FillReport()).to_json(), form, "\n".join(map(printable, lines)))
 

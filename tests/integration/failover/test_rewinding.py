@@ -314,6 +314,23 @@ def test_unlogged_changes_in_a_touched_and_a_myisam_table_are_found_and_can_be_a
     rebuild(stage, server)
 
 
+@pytest.mark.long(but="mysql-8.4")
+def test_memory_table_that_a_restart_has_emptied_is_a_difference_until_the_source_empties_it(stage, family):
+    source, server = family
+    source.sql("CREATE TABLE crm.cache (n INT PRIMARY KEY) ENGINE = MEMORY", "INSERT INTO crm.cache VALUES (1)")
+    wait_caught_up(source, server)
+    server.stop()
+    server.start()
+    source.sql("FLUSH LOCAL TABLES")
+    assert "crm.cache" in rejoin(stage, server, "--rewind", code=3).fields["differences"][0]
+
+    source.sql("TRUNCATE crm.cache")
+    assert rejoin(stage, server, "--rewind").fields["compared"] == "equal"
+    assert not server.sql("SELECT * FROM crm.cache")
+    assert rejoin(stage, server, "--rewind").fields["errant_gtids"] == ""
+    rebuild(stage, server)
+
+
 @pytest.mark.long(but=MARIADB)
 def test_difference_is_found_in_a_table_that_the_source_has_renamed(stage, family):
     source, server = family

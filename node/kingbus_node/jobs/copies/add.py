@@ -32,6 +32,7 @@ class AddReplicaRequest:
 @dataclass(frozen=True, slots=True)
 class AddReplicaResult:
     report: FillReport | None  # None if the server already was a replica
+    lag: float = 0.0  # see `catch_up`
 
 
 def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaResult:
@@ -50,4 +51,4 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
         if request.only_checks:
             replica.check(account)
             return AddReplicaResult(None)
-        return AddReplicaResult(replica.add(account))
+        return AddReplicaResult(replica.add(account), replica.lag)

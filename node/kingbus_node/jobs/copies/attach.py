@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import math
+import time
 import zlib
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,6 +29,8 @@ from kingbus_node.jobs.copies.follow import Follower
 _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
 _NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
 _CONNECT_TIMEOUT: Final = 30.0  # long enough to get past two nodes that hang
+_CURRENT: Final = 10.0  # seconds of lag up to which a replica has caught up
+_GAINING: Final = 0.95  # the share of its lag that a replica may have left after a round, to be worth another
 _CRASH_SAFE: Final = {"relay_log_recovery": "ON", "relay_log_info_repository": "TABLE"}
 
 
@@ -158,12 +162,18 @@ def make_read_only(session: DbaSession) -> None:
         session.assume({"super_read_only": "ON"})
 
 
-def catch_up(session: DbaSession, cluster: ClusterView) -> None:
-    """Wait until the server is connected, and has applied what the cluster has now. Raises OperationError at any error
-    of replication, and if the server then has an errant transaction.
+def catch_up(session: DbaSession, cluster: ClusterView) -> float:
+    """Wait until the server is connected, has applied what the cluster has now, and is current or stops gaining on the
+    source. Return 0, or in that last case its lag in seconds. Raises OperationError at any error of replication, and if
+    the server then has an errant transaction.
     """
     session.observer.step(f"Wait until {session.address} has caught up")
-    session.after_changes(lambda: _await_cluster(session, cluster))
+    return session.after_changes(lambda: _await_cluster(session, cluster), assumed=0.0)
+
+
+def describe_lag(lag: float) -> str:
+    """Return the clause for a result of `catch_up`."""
+    return f"but is about {lag:,.0f} s behind, and is not gaining on the source" if lag else "and has caught up"
 
 
 def await_position(session: DbaSession, goal: Position) -> None:
@@ -171,15 +181,24 @@ def await_position(session: DbaSession, goal: Position) -> None:
     _CatchUp(session, goal).wait(goal, connected=True)
 
 
-def _await_cluster(session: DbaSession, cluster: ClusterView) -> None:
-    cluster.refresh()
-    await_position(session, cluster.goal(read_position(session)))
+def _await_cluster(session: DbaSession, cluster: ClusterView) -> float:
+    # After a round, the server lacks only what was committed during it. So its duration is the lag, by one clock.
+    previous = math.inf
+    while True:
+        started = time.monotonic()
+        cluster.refresh()
+        await_position(session, cluster.goal(read_position(session)))
+        lag = time.monotonic() - started
+        if lag <= _CURRENT or lag > _GAINING * previous:
+            break
+        previous = lag
     if errant := cluster.errant_gtids(session, read_position(session)):
         raise OperationError(
             f"{session.address} has the errant transactions {errant}: a client has written to it. Keep all clients "
             "away, and fill it again",
             Reason.POSITION,
         )
+    return lag if lag > _CURRENT else 0.0
 
 
 class _CatchUp(Follower):
@@ -193,8 +212,8 @@ class _CatchUp(Follower):
         if code in LOGIN_ERRORS or idle > _CONNECT_TIMEOUT:
             cause = f"{error.rstrip('. ')} (error {code})" if code else "no answer"
             raise OperationError(
-                f"{self._session.address} cannot connect to the cluster: {cause}. Check the account, or name an "
-                "address that it can reach with --node, and run this again",
+                f"{self._session.address} cannot connect to the cluster: {cause}. Check the account, firewalls and "
+                "SELinux, or name an address that it can reach with --node, and run this again",
                 Reason.REPLICATION,
             )
 

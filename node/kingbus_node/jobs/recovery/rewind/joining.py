@@ -36,6 +36,7 @@ class Joiner:
         self._server, self._account = server, account
         self._session, self._leader, self._cluster = server.session, server.leader, server.cluster
         self._observer, self._address = server.session.observer, server.address
+        self.lag = 0.0  # see `catch_up`
         if account is not None:
             check_account(self._session, self._cluster, account)
 
@@ -116,7 +117,7 @@ class Joiner:
         if self._needs_other_id(kept, progress):
             progress = self._change_server_id(progress)
         self._attach()
-        catch_up(session, self._cluster)
+        self.lag = catch_up(session, self._cluster)
         if progress.record.other_id and not session.can_persist:
             self._restore_server_id(progress)
         compare()  # while the journal keeps the server from being promoted or copied
@@ -173,7 +174,7 @@ class Joiner:
         managed.stop_replication()
         change(session, {"server_id": record.server_id})
         managed.start_replication()
-        catch_up(session, self._cluster)
+        self.lag = catch_up(session, self._cluster)
         if not session.dialect.has_server_uuid:  # the cluster would keep binlogs for a replica with the other server_id
             session.wait_for_changes(lambda: self._leader.forget(f"server-{record.other_id}"), _FORGET_WAIT)
 

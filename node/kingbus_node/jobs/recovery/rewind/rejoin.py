@@ -16,7 +16,7 @@ from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.attach import ReplicationAccount
+from kingbus_node.jobs.copies.attach import ReplicationAccount, describe_lag
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.logins import log_in, read_logins
@@ -47,6 +47,7 @@ class RejoinOutcome:
     report: FillReport
     marks: tuple[Mark, ...] = ()
     refusal: CannotUndoError | None = None  # why the server cannot be rewound, and what to do instead
+    lag: float = 0.0  # see `catch_up`
 
     def describe(self, server: Address) -> str:
         """Return what was done, for an outcome without a `refusal`."""
@@ -57,7 +58,7 @@ class RejoinOutcome:
             "rebuilt": f"Rebuilt {server}. It",
         }.get(result.action, f"{server} has no errant transactions. It")
         marked = "".join(f" It is no candidate: it {mark.reason}. {mark.remedy(server)}." for mark in self.marks[:1])
-        return f"{done} is a replica of the cluster, and has caught up.{result.where_saved}{marked}"
+        return f"{done} is a replica of the cluster, {describe_lag(self.lag)}.{result.where_saved}{marked}"
 
 
 def rejoin_server(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
@@ -87,7 +88,7 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
             rejoin.rebuild(copy)
             for line in () if context.dry_run else copy.report.lines():
                 context.observer.note(line)
-            return RejoinOutcome(rejoin.result, copy.report, read_marks(session))
+            return RejoinOutcome(rejoin.result, copy.report, read_marks(session), lag=rejoin.lag)
         comparison = SourceComparison(server, logins[-1], accept_differences=fill.accept_differences)
         try:
             rejoin.rewind(comparison)
@@ -96,7 +97,7 @@ def _attempt(context: JobContext, request: RejoinRequest) -> RejoinOutcome:
             message = f"cannot rewind {address}: {error}.{rejoin.result.where_saved} {advice}"
             refusal = CannotUndoError(message, error.obstacle)
             return RejoinOutcome(replace(rejoin.result, action="refused"), comparison.report, refusal=refusal)
-        return RejoinOutcome(rejoin.result, comparison.report, read_marks(session))
+        return RejoinOutcome(rejoin.result, comparison.report, read_marks(session), lag=rejoin.lag)
 
 
 class _LeaderClient:

@@ -35,6 +35,7 @@ from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Finding, Verdict
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle, UnprovableError
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
+from kingbus_node.jobs.recovery.rewind.memory_tables import open_memory_tables
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.util.listing import list_some
 
@@ -87,11 +88,25 @@ class SourceComparison:
             ) from error
 
     def compare(self, affected: AffectedTables) -> None:
-        """Compare the `affected` tables, and those that an earlier run could not. Also raises CannotUndoError."""
-        affected |= self._left_over()
+        """Compare the `affected` tables, those that an earlier run could not, and the MEMORY tables, which a restart
+        empties. Also raises CannotUndoError.
+        """
+        affected |= self._left_over() | self._session.perform(self._memory_tables, AffectedTables)
         if not affected.is_empty:
             self._session.observer.step(f"Compare {affected.describe()} with the source {self._source.address}")
             self._session.after_changes(lambda: self._compare(affected))
+
+    def _memory_tables(self) -> AffectedTables:
+        names = open_memory_tables(self._session)
+        if not names:
+            return AffectedTables()
+        if problem := self._why_unavailable():  # no mark: it would bar the successor of a source that has lost them too
+            listed = list_some(sorted(map(str, names)), _SHOWN)
+            self._session.observer.note(f"Not compared, though a restart empties MEMORY tables: {listed}: {problem}.")
+            return AffectedTables()
+        with contextlib.closing(self._source.login.connect(self._source.address)) as source:
+            open_memory_tables(source)  # a comparison leaves out those that either side has closed
+        return AffectedTables(names)
 
     def _left_over(self) -> AffectedTables:
         if Mark.NOT_COMPARED not in read_marks(self._session):

@@ -39,6 +39,7 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.rewind.affected import AffectedTables
 from kingbus_node.jobs.recovery.rewind.errant import Errant, read_errant
 from kingbus_node.jobs.recovery.rewind.joining import Joiner
+from kingbus_node.jobs.recovery.rewind.memory_tables import open_memory_tables
 from kingbus_node.jobs.recovery.rewind.progress import RejoinPhase, RejoinProgress, RejoinRecord, RejoinResult
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.jobs.recovery.rewind.source_comparison import SourceComparison
@@ -73,6 +74,11 @@ class RejoinRun:
         self._session, self._observer, self._address = server.session, server.session.observer, server.address
         self.result = RejoinResult()
 
+    @property
+    def lag(self) -> float:
+        """The result of `catch_up`, once the server has joined."""
+        return self._joiner.lag
+
     # Rewind
 
     def rewind(self, comparison: SourceComparison) -> None:
@@ -86,6 +92,10 @@ class RejoinRun:
         if server.status.commits_waiting or server.errant:
             joiner.require_account()
         server.settle()
+        if self._session.perform(lambda: open_memory_tables(self._session), frozenset):
+            server.inspect()
+            if server.errant:
+                joiner.require_account()
         if progress.phase is RejoinPhase.SETTING_GTIDS or (progress.phase is RejoinPhase.JOINING and not server.errant):
             self._join_and_compare(self._resume(progress), progress, comparison)
         elif server.errant:
