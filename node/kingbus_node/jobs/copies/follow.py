@@ -67,7 +67,7 @@ class Follower(ABC):
                 raise self._failure(status, position)
             if not status.receiving and (not receiver_ends or status.receiver_error[0]):
                 raise self._failure(status, position)
-            if (status.received, position) != seen:
+            if (status.received, position) != seen or self._is_sender_waiting():
                 changed, seen = time.monotonic(), (status.received, position)
             idle = time.monotonic() - changed
             if status.receiving and not status.connected:
@@ -96,6 +96,10 @@ class Follower(ABC):
     @abstractmethod
     def _report(self, status: ChannelStatus, position: Position) -> None:
         """Show the progress."""
+
+    def _is_sender_waiting(self) -> bool:
+        """Return whether a standstill has a known cause, with a time limit of its own."""
+        return False
 
     def _sender_error(self) -> str:
         return ""

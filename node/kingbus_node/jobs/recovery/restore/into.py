@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from kingbus_node.archive.backups import is_backup_id
+from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.binlog.position import FilePosition
@@ -89,9 +90,10 @@ class RestoreInto:
             FillReport().save(self._session)  # the same backup's other tables must not pass for a finished load
         try:
             change_settings(self._session, record, plan.settings)
-            if plan.dump is not None:
-                self._load(plan, record, listener)
-            self._replay(plan, record, listener)
+            with outlasting_outages(self._restore.catalog.bucket, self._session.tick):
+                if plan.dump is not None:
+                    self._load(plan, record, listener)
+                self._replay(plan, record, listener)
             self._verify(plan)
             notes = [
                 *FillReport.read(self._session).lines(),

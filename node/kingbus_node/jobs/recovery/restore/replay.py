@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kingbus_node.archive.patient_bucket import is_awaited
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.position import Position
 from kingbus_node.dbserver.comparison.compare import has_reached
@@ -81,6 +82,9 @@ class Replay(Follower):
     def _report(self, status: ChannelStatus, position: Position) -> None:  # noqa: ARG002
         file, offset = status.applied
         self._session.observer.progress("Replaying", min(self._total, self._offsets.get(file, 0) + offset), self._total)
+
+    def _is_sender_waiting(self) -> bool:
+        return is_awaited(self._restore.catalog.bucket)
 
     def _sender_error(self) -> str:
         return self._restore.last_error
