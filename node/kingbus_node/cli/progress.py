@@ -28,7 +28,7 @@ class Progress(Observer):
         self.prints_script = dry_run and script
         self._signal, self._again = stop_signal, again
         self._is_terminal = sys.stderr.isatty()
-        self._what = ""
+        self._what, self._done = "", 0
         self._first = (0.0, 0)  # when the step had first done something, and how much
         self._printed = 0.0
         self._server: Address | None = None  # the one whose statements were shown last
@@ -59,8 +59,9 @@ class Progress(Observer):
         now = time.monotonic()
         if what != self._what:
             self._what, self._first, self._printed = what, (now, 0), 0.0
-        if not self._first[1]:
+        if not self._first[1] or done < self._done:  # or it has begun another round
             self._first = (now, done)
+        self._done = done
         if now - self._printed < (0.5 if self._is_terminal else _LOG_INTERVAL):
             return
         self._printed, (began, base) = now, self._first
