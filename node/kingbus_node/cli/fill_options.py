@@ -23,7 +23,7 @@ connections_option: Final = click.option(
     metavar="N",
     type=click.IntRange(1, MAX_CONNECTIONS),
     callback=lambda _context, _option, value: value or 0,
-    help=f"How many connections insert a dump's rows at once. By default, {DEFAULT_CONNECTIONS}.",
+    help=f"How many connections read or insert a dump's rows at once. By default, {DEFAULT_CONNECTIONS}.",
 )
 _OPTIONS: Final = (
     click.option("--from", "donor", type=ServerAddress(),

@@ -181,12 +181,11 @@ def test_dump_has_programs_and_accounts(site: Site) -> None:
 
 @EVERY_RELEASE
 def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
-    site.source.sql("CREATE TABLE shop.`odd ``é` (id INT) ENGINE=MyISAM")
+    site.source.sql("CREATE TABLE shop.`odd ``é` (id INT) ENGINE=MyISAM", "CREATE TABLE shop.fresh (id INT)")
     for statement, reason in {
         "INSERT INTO shop.`odd ``é` VALUES (1)": "MyISAM table shop.odd `é was written to",
-        "CREATE TABLE shop.fresh (id INT)": "table shop.fresh was created or dropped",
-        "ALTER TABLE shop.fresh ADD note INT": "ALTER TABLE was run",
-        "CREATE FUNCTION shop.one() RETURNS INT DETERMINISTIC RETURN 1": "CREATE FUNCTION was run",
+        "ALTER TABLE shop.fresh ADD note INT": "ALTER TABLE shop.fresh ADD note INT",
+        "DROP TABLE shop.fresh": "DROP TABLE .*fresh",
     }.items():
         with site.dump() as dump:
             chunks = dump.chunks(1 << 30)

@@ -319,6 +319,11 @@ class _Client(Connection):
             return data
         raise self._lost()
 
+    def interrupt(self) -> None:
+        if (sock := self._sock) is not None:
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # SSLSocket's would take TLS away under its reader
+
     def execute(self, command: bytes) -> None:
         self._execute_command(command[0], command[1:])  # type: ignore[attr-defined]
         self._read_packet()  # type: ignore[no-untyped-call]
@@ -548,6 +553,10 @@ class ServerConnection(Queries):
             link.close()
             raise
         return link
+
+    def interrupt(self) -> None:
+        """Make another thread's statement, and all later ones, raise Disconnected."""
+        self._client.interrupt()
 
     def close(self) -> None:
         """Close the connection, with COM_QUIT unless the socket was detached."""

@@ -11,14 +11,22 @@ from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.tables import Catalog, for_each_table
 
 
-def take_fingerprints(snapshot: Snapshot, scope: Scope = everything) -> Fingerprints:
+def take_fingerprints(
+    snapshot: Snapshot, scope: Scope = everything, on_table: Callable[[ObjectName, Fingerprint], None] = lambda *_: None
+) -> Fingerprints:
+    """`on_table` is called for each table that has been read."""
     objects = read_other_objects(snapshot, scope)
     catalog = Catalog(snapshot, scope, snapshot.dialect)
 
     def start(name: ObjectName) -> Callable[[], None]:
         table = catalog.open(name)
         started = list(table.start_chunks()) if table.has_rows else []
-        return lambda: objects.update({name: table.fingerprint(table.finish(started))})
+
+        def finish() -> None:
+            objects[name] = table.fingerprint(table.finish(started))
+            on_table(name, objects[name])
+
+        return finish
 
     for_each_table([snapshot], catalog.types, start)
     return Fingerprints(snapshot.dialect, objects)

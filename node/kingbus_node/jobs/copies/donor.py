@@ -90,10 +90,12 @@ def _await_anchor(donor: DbaSession, cluster: ClusterView, anchor: Anchor) -> Fi
 class StreamedDump:
     """A dump of the donor, which starts when its first chunk is read."""
 
-    def __init__(self, donor: DbaSession, cluster: ClusterView, *, by_position: bool = False) -> None:
+    def __init__(
+        self, donor: DbaSession, cluster: ClusterView, *, by_position: bool = False, connections: int = 0
+    ) -> None:
         """Check the server and the account. Raises OperationError and ServerError."""
         self._donor, self._cluster = donor, cluster
-        self._dump = Dump(donor.login, donor.address, by_position=by_position)
+        self._dump = Dump(donor.login, donor.address, by_position=by_position, connections=connections)
         self.at = FilePosition("<file of the dump>", 0) if by_position else None
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
         self.gtids: ExecutedSet | str = "<GTIDs of the dump>"

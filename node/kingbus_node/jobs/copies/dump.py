@@ -1,9 +1,9 @@
 """Takes a dump that is exactly a server's data at a known position, with its fingerprints, or fails.
 
 1. One connection blocks commits, reads the position, and checks that no XA transaction is prepared.
-2. Two more take a snapshot each, and commits go on.
-3. One of them is read for the dump, and the other for the fingerprints, at the same time.
-4. At the end, nothing outside the snapshot may have changed. Locking all that for hours would stall the server.
+2. The others take a snapshot each, and commits go on.
+3. Some of them are read for the dump, and the rest for the fingerprints, at the same time.
+4. Meanwhile and at the end, `dump_watch` checks that nothing in the dump has changed outside the snapshot.
 
 Providers refuse the global read lock of step 1. Then the snapshots count only if the position has stood still
 while they were taken, with no commit under way. A stopped replica does that by itself; on a source, table locks help.
@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from enum import StrEnum
 from typing import Final, Self
 
@@ -22,6 +22,7 @@ from pymysql.constants import ER
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.busy_tables import BusyTables
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import has_prepared_xa
@@ -29,24 +30,22 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
+from kingbus_node.dbserver.dba.sql_dump.readers import Readers
 from kingbus_node.dbserver.dba.sql_dump.script import DumpScript
 from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
-from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.management import read_provider
 from kingbus_node.dbserver.facts.work_in_progress import may_be_committing, read_ddl_sessions
-from kingbus_node.dbserver.fingerprints.model import Fingerprints
+from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, ObjectName
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.open_tables import await_flushable
-from kingbus_node.jobs.copies.dump_source import (
-    check_copyable,
-    read_data_position,
-    read_unversioned,
-    unversioned_changes,
-)
+from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
+from kingbus_node.jobs.copies.dump_watch import DumpWatch, find_binlog_obstacle
+from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
 
@@ -71,6 +70,9 @@ _ROUNDS: Final = (
 )
 """Without the global read lock: how many tables to lock, and for how many seconds to try. Writers rest in between."""
 _POLL_INTERVAL: Final = 0.005
+_WATCH_INTERVAL: Final = 2.0  # seconds
+_TOO_MANY: Final = (ER.CON_COUNT_ERROR, ER.TOO_MANY_USER_CONNECTIONS, ER.USER_LIMIT_REACHED)
+_CLOSE_WAIT: Final = 1.0  # seconds for which a server may still count a connection that we have closed
 
 
 class _Obstacle(StrEnum):
@@ -87,11 +89,18 @@ class _Obstacle(StrEnum):
     )
 
 
+class _SpoiltError(OperationError):
+    """A change outside the snapshot to something in the dump."""
+
+
 class Dump:
     """A dump of a whole server, which starts on entering the context. Raises OperationError and ServerError."""
 
-    def __init__(self, login: Login, address: Address, *, by_position: bool = False) -> None:
-        """Check the server and the account. This locks nothing. `by_position`: GTIDs will not do."""
+    def __init__(self, login: Login, address: Address, *, by_position: bool = False, connections: int = 0) -> None:
+        """Check the server and the account. This locks nothing. `by_position`: GTIDs will not do.
+        `connections`: how many read rows at once; 0 for the default.
+        """
+        self._connections = connections or DEFAULT_CONNECTIONS
         self._by_position = by_position
         self.position: FilePosition | None = None
         """With `by_position`, the snapshot's position in the server's own binlog."""
@@ -110,22 +119,47 @@ class Dump:
             if not self._grants.has("RELOAD"):
                 self._check_privileges_without_lock(connection)
             check_copyable(connection, address, by_position=by_position)
+            self._binlog_obstacle = find_binlog_obstacle(connection, self._grants)
             ignored = {pattern for channel in read_channels(connection) for pattern in channel.ignored_provider_tables}
             self._managed = ManagedCopy(ignored=ignored) if ignored or read_provider(connection) else None
 
     def __enter__(self) -> Self:
+        count = self._connections
+        while True:
+            try:
+                if (obstacle := self._open(count)) is None:
+                    return self
+                if obstacle is not _Obstacle.BUSY or count == 1:
+                    raise OperationError(f"{self._address} {obstacle}")
+                count, why = 1, "its commits did not pause for long enough"
+            except Disconnected as error:
+                if error.code not in _TOO_MANY or count == 1:
+                    raise
+                count, why = count // 2, str(error)
+            self.warnings = [f"Read {self._address} with {count} of {self._connections} connections: {why}"]
+
+    def _open(self, count: int) -> _Obstacle | None:
+        """Start with `count` connections for rows, or leave none open."""
         with contextlib.ExitStack() as stack, contextlib.closing(self._connect()) as connection:
-            self._unversioned = read_unversioned(connection)
-            worker = stack.enter_context(ThreadPoolExecutor(1, "fingerprints"))  # ends once its snapshot is closed
-            self._snapshot = stack.enter_context(Snapshot(self._connect))
-            self._session = stack.enter_context(contextlib.closing(self._open_session()))
+            sessions = count + 1 if count > 1 else 1
+            # These end once the snapshot is closed.
+            self._threads = stack.enter_context(ThreadPoolExecutor(sessions + 1, "snapshots"))
+            self._snapshot = stack.enter_context(Snapshot(self._connect, connections=max(1, count // 2)))
+            self._sessions = [stack.enter_context(contextlib.closing(self._open_session())) for _ in range(sessions)]
+            self._session = self._sessions[0]
+            self._readers = stack.enter_context(contextlib.closing(Readers(self._sessions)))
+            self._watch = DumpWatch(connection, self._binlog_obstacle)
             connection.set_timeout(_IDLE_LIMIT)
             connection.query(f"SET SESSION lock_wait_timeout = {_LOCK_WAIT}, wait_timeout = {_IDLE_LIMIT}")
-            if obstacle := self._start(connection):
-                raise OperationError(f"{self._address} {obstacle}")
-            self._fingerprinting = worker.submit(self._take_fingerprints)
-            self._running = stack.pop_all()
-        return self
+            # Commits wait for the listing of all objects only if DDL has left a doubt about the earlier list.
+            obstacle = self._start(connection, list_names=False)
+            if obstacle is None and not self._watch.names_stood_still(connection):
+                obstacle = self._start(connection, list_names=True)
+            if obstacle is None:
+                self._counted: dict[tuple[str, str], int] = {}  # the rows of the tables with a fingerprint so far
+                self._fingerprinting = self._threads.submit(self._take_fingerprints)
+                self._running = stack.pop_all()
+        return obstacle
 
     def __exit__(self, *_: object) -> None:
         self._running.close()
@@ -133,38 +167,74 @@ class Dump:
     def chunks(self, size: int) -> Iterator[bytes]:
         """Yield the SQL in chunks of up to `size` bytes. It is right only if the iterator ends without an error."""
         try:
-            script = DumpScript(self._session, self._open_session, self._managed)
-            for chunk in _in_chunks(script.pieces(self.gtids, self.position), size):
-                if self._fingerprinting.done():
-                    self._fingerprinting.result()  # fail now, and not hours later
-                yield chunk
+            names, range_bytes = self._watch.names, self._readers.range_bytes
+            script = DumpScript(self._session, self._open_session, self._managed, names, range_bytes)
+            yield from _in_chunks(self._watched(script), size)
             fingerprints = self._fingerprinting.result()
-        except (OperationError, QueryError):
-            self._check_unversioned()  # DDL is the usual cause, and the better message
+        except _SpoiltError:
             raise
-        self._check_unversioned()
+        except (OperationError, QueryError):
+            self._readers.close()  # their locks could keep the check waiting behind DDL
+            self._check_unchanged(set(), is_last=True)  # DDL is the usual cause, and the better message
+            raise
+        self._check_unchanged(set(), is_last=True)
         for (database, table), expected in fingerprints.row_counts().items():
             if (written := script.row_counts.get((database, table), 0)) != expected:
                 raise OperationError(
                     f"the dump of {self._address} has {written} rows of {database}.{table}, but the server counts "
-                    f"{expected} in the same snapshot. Run CHECK TABLE on it, and try again"
+                    f"{expected} in the same snapshot. Run CHECK TABLE on it, and try again with --connections 1"
                 )
-        self.fingerprints, self.warnings, self.omissions = fingerprints, script.warnings, script.omissions
+        self.fingerprints, self.omissions = fingerprints, script.omissions
+        self.warnings += script.warnings
+
+    def _watched(self, script: DumpScript) -> Iterator[bytes]:
+        """Yield the SQL, and wait for the fingerprints. Raise as soon as the dump cannot succeed, not hours later."""
+
+        def pieces() -> Iterator[bytes]:
+            yield from self._readers.run(script.pieces(self.gtids, self.position))
+            for session in self._sessions:
+                session.query("ROLLBACK")  # for the locks that `release_tables` cannot give up
+            while not wait([self._fingerprinting], _RETRY_DELAY).done:
+                yield b""
+
+        checked = time.monotonic()
+        for piece in pieces():
+            if self._fingerprinting.done():
+                self._fingerprinting.result()
+            if time.monotonic() - checked >= _WATCH_INTERVAL:
+                counted = self._counted.copy().items()
+                finished = {TableName(*name) for name, rows in counted if script.row_counts.get(name) == rows}
+                with contextlib.suppress(ServerError):  # the last check makes up for this one
+                    self._check_unchanged(finished, is_last=False)
+                checked = time.monotonic()
+            yield piece
 
     def _take_fingerprints(self) -> Fingerprints:
-        with self._snapshot:  # an open snapshot keeps the server from purging old rows
-            return take_fingerprints(self._snapshot)
+        def existed(name: ObjectName) -> bool:
+            return self._watch.names.may_have(name.kind, name.database, name.name)
 
-    def _check_unversioned(self) -> None:
+        def count(name: ObjectName, fingerprint: Fingerprint) -> None:
+            self._counted[name.database, name.name] = fingerprint.total.rows
+
+        with self._snapshot:  # an open snapshot keeps the server from purging old rows
+            return take_fingerprints(self._snapshot, existed, count)
+
+    def _check_unchanged(self, finished: set[TableName], *, is_last: bool) -> None:
+        def connect() -> ServerConnection:
+            connection = self._connect()
+            if not is_last:  # the dump stands still meanwhile, and DDL may be waiting for it
+                connection.query("SET SESSION lock_wait_timeout = 1")
+            return connection
+
         with contextlib.closing(self._connect()) as connection:
             if not self._has_moved(connection):
+                self._watch.finished = finished
                 return
-            changes = unversioned_changes(self._unversioned, read_unversioned(connection))
-        if changes:
+        if change := self._watch.find_change(connect, finished, is_last=is_last):
             advice = "" if self._by_position else ", or use a replica whose replication is stopped"
-            raise OperationError(
+            raise _SpoiltError(
                 f"the dump of {self._address} may not match its {'position' if self._by_position else 'GTIDs'}, "
-                f"because meanwhile {changes[0]}. Try again{advice}"
+                f"because meanwhile {change}. Try again{advice}"
             )
 
     def _read_position(self, connection: ServerConnection) -> FilePosition | None:
@@ -175,9 +245,17 @@ class Dump:
         return read_data_position(connection) != self.gtids or self._read_position(connection) != self.position
 
     def _connect(self) -> ServerConnection:
-        connection = self._login.connect(self._address)
-        connection.set_timeout(_QUERY_TIMEOUT)
-        return connection
+        for _ in polling(_CLOSE_WAIT, _RETRY_DELAY):
+            try:
+                connection = self._login.connect(self._address)
+            except Disconnected as error:
+                if error.code not in _TOO_MANY:
+                    raise
+                refusal = error
+            else:
+                connection.set_timeout(_QUERY_TIMEOUT)
+                return connection
+        raise refusal
 
     def _open_session(self) -> DumpSession:
         with contextlib.ExitStack() as stack:
@@ -185,13 +263,13 @@ class Dump:
             stack.pop_all()
         return session
 
-    def _start(self, connection: ServerConnection) -> _Obstacle | None:
-        """Take both snapshots at a known position, or return the last obstacle to that."""
+    def _start(self, connection: ServerConnection, *, list_names: bool) -> _Obstacle | None:
+        """Take all snapshots at a known position, or return the last obstacle to that."""
         obstacle = None
         for _ in range(_ATTEMPTS):
             if not self._block_commits(connection):
-                return self._start_without_lock(connection)
-            obstacle = self._take_snapshots(connection, is_locked=True)
+                return self._start_without_lock(connection, list_names=list_names)
+            obstacle = self._take_snapshots(connection, is_locked=True, list_names=list_names)
             connection.query("UNLOCK TABLES")
             if obstacle is None:
                 break
@@ -222,7 +300,7 @@ class Dump:
             ) from error
         return True
 
-    def _start_without_lock(self, connection: ServerConnection) -> _Obstacle | None:
+    def _start_without_lock(self, connection: ServerConnection, *, list_names: bool) -> _Obstacle | None:
         self._check_privileges_without_lock(connection)
         self._managed = self._managed or ManagedCopy()
         # DDL is counted when it starts, so the check at the end of the dump would miss one that is running already.
@@ -236,7 +314,7 @@ class Dump:
             # No lock ends a prepared transaction, so the applications are not held up for one.
             with tables.hold(0 if obstacle is _Obstacle.XA else count):
                 for _ in polling(seconds, _POLL_INTERVAL):
-                    if not (obstacle := self._take_snapshots(connection, is_locked=False)):
+                    if not (obstacle := self._take_snapshots(connection, is_locked=False, list_names=list_names)):
                         break
             if obstacle is None:
                 break
@@ -252,8 +330,8 @@ class Dump:
                 Reason.PRIVILEGES,
             )
 
-    def _take_snapshots(self, connection: ServerConnection, *, is_locked: bool) -> _Obstacle | None:
-        """Take both snapshots between two readings of the position, which must be equal.
+    def _take_snapshots(self, connection: ServerConnection, *, is_locked: bool, list_names: bool) -> _Obstacle | None:
+        """Take all snapshots between two readings of the position, which must be equal.
 
         Without the global read lock, a transaction could be in the position and not yet in the snapshots, or the other
         way round. So no commit may be under way just after the first reading, nor just before the second.
@@ -263,8 +341,12 @@ class Dump:
         self.position = self._read_position(connection)
         if not is_locked and may_be_committing(connection):
             return moved
-        self._session.begin()
-        self._snapshot.begin()
+        beginnings = [self._snapshot.begin, *(session.begin for session in self._sessions)]
+        for begun in wait([self._threads.submit(begin) for begin in beginnings]).done:
+            begun.result()
+        self._watch.mark_snapshot(connection, list_names=list_names)
+        if list_names and not is_locked and read_ddl_sessions(connection):  # a name changes before that is logged
+            return moved
         # The lock does not stop XA PREPARE on every release, and MariaDB updates its position after the commit.
         if has_prepared_xa(connection):
             return _Obstacle.XA
@@ -273,11 +355,15 @@ class Dump:
 
 
 def _in_chunks(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
-    buffer = bytearray()
+    held: list[memoryview] = []
+    room = size
     for piece in pieces:
-        buffer += piece
-        while len(buffer) >= size:
-            yield bytes(memoryview(buffer)[:size])
-            del buffer[:size]
-    if buffer:
-        yield bytes(buffer)
+        rest = memoryview(piece)
+        while len(rest) >= room:
+            yield b"".join([*held, rest[:room]])
+            held, rest, room = [], rest[room:], size
+        if rest:
+            held.append(rest)
+            room -= len(rest)
+    if held:
+        yield b"".join(held)

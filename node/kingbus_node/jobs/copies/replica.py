@@ -216,7 +216,8 @@ class NewReplica:
             if self._options.method == "clone":
                 raise
             donor.reconnect(donor.login)  # it may have been idle for too long
-            return replace(plan, dump=StreamedDump(donor, self._cluster), why_not_clone=str(error))
+            dump = StreamedDump(donor, self._cluster, connections=self._options.connections)
+            return replace(plan, dump=dump, why_not_clone=str(error))
         if not session.after_changes(lambda: has_reached(read_position(session), plan.position), assumed=True):
             raise OperationError(
                 f"{session.address} has restarted without the data of {donor.address}. See its error log, and check "

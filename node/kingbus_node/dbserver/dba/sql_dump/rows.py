@@ -6,8 +6,9 @@ or is JSON, it puts a gap, and sends the value's bytes in a further column.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, Self
 
 from kingbus_node.dbserver.client.raw_result import RawResult
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD, TableColumn
@@ -22,6 +23,7 @@ from kingbus_node.dbserver.errors import QueryError
 
 _STATEMENT: Final = 1 << 20  # bytes of rows in one statement, unless it has only one
 _MIN_PACKET: Final = 4 << 20  # the smallest default of max_allowed_packet, that of MySQL 5.7
+_LARGE_JSON: Final = 128 << 10  # bytes of a document that all connections may not rebuild at once
 _GROWTH: Final = 4  # more than a value grows by as a literal
 _UNKNOWN_TIME_ZONE: Final = 1298
 _BETWEEN_ROWS: Final = b"),("
@@ -60,15 +62,32 @@ class RowWriter:
         self._batch: list[bytes] = []
         self._batch_bytes = 0
 
-    def statements(self, zone_condition: str) -> Iterator[bytes]:
-        """Yield the SQL. For `zone_condition`, see `time_zones`."""
+    @property
+    def row_length(self) -> str:
+        """The SQL for about the bytes that a row takes in the dump."""
+        values = [self._row, *(column.quoted_name for column in self._apart)]
+        return f"GREATEST(0, {', '.join(f'IFNULL(LENGTH({value}), 0)' for value in values)})"
+
+    def part(self, session: DumpSession, key_condition: str) -> Self:
+        """Return a writer for a range of the primary key, or with '' for all rows, in any session of the snapshot."""
+        part = copy.copy(self)
+        part._move_to(session, key_condition)  # noqa: SLF001
+        return part
+
+    def _move_to(self, session: DumpSession, key_condition: str) -> None:
+        self._session, self._batch = session, []
+        if key_condition:
+            self._from = f"FROM {self._table.full_name} FORCE INDEX (PRIMARY) WHERE {key_condition}"
+
+    def statements(self, zone_condition: str) -> Iterator[bytes | None]:
+        """Yield the SQL as a `readers.Read` does. For `zone_condition`, see `time_zones`."""
         if self._has_history:
             yield b"SET system_versioning_insert_history = 1;\n"
         yield from self._rows_by_zone(zone_condition) if zone_condition else self._all_rows()
         if self._has_history:
             yield b"SET system_versioning_insert_history = 0;\n"
 
-    def _all_rows(self) -> Iterator[bytes]:
+    def _all_rows(self) -> Iterator[bytes | None]:
         result = self._select()
         while True:
             if rows := result.read_short_rows():
@@ -78,7 +97,7 @@ class RowWriter:
             yield from self._read_row(result)
         yield from self._flush()
 
-    def _rows_by_zone(self, condition: str) -> Iterator[bytes]:
+    def _rows_by_zone(self, condition: str) -> Iterator[bytes | None]:
         session = self._session
         own_zone = zone_name(session.server_offset)
         yield self._enter_zone(own_zone)
@@ -99,7 +118,7 @@ class RowWriter:
         self._session.set_time_zone(zone)
         return f"SET time_zone = '{zone}';\n".encode()
 
-    def _rows_of_zone(self, zone: str, condition: str, is_written: bytearray) -> Iterator[bytes]:
+    def _rows_of_zone(self, zone: str, condition: str, is_written: bytearray) -> Iterator[bytes | None]:
         """Write the rows that meet the condition and are not marked yet, by their place in the table, and mark them."""
         try:
             setting = self._enter_zone(zone)
@@ -137,7 +156,7 @@ class RowWriter:
             return f"IF(LENGTH({column.quoted_name}) > {self._max_inline}, '{GAP}', {spelled})"
         return spelled
 
-    def _read_row(self, result: RawResult) -> Iterator[bytes]:
+    def _read_row(self, result: RawResult) -> Iterator[bytes | None]:
         """Read a row, and fill its gaps. Long values go into user variables first, so that no statement is long."""
         row = result.read_value()
         if row is None:
@@ -154,6 +173,8 @@ class RowWriter:
                 continue
             pieces = result.read_pieces(length)
             if is_json and length <= json_values.MAX_REBUILT:
+                if length > _LARGE_JSON:
+                    yield None
                 text = result.read(length)
                 spelled = json_values.rebuild(text, types)
                 if spelled is not None or length <= self._max_inline:

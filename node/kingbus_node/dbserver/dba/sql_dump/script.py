@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
@@ -14,6 +16,8 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
 from kingbus_node.dbserver.dba.sql_dump.programs import Program, list_programs, write_program
+from kingbus_node.dbserver.dba.sql_dump.ranges import split_table
+from kingbus_node.dbserver.dba.sql_dump.readers import Read
 from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
 from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Table, read_table
@@ -21,6 +25,7 @@ from kingbus_node.dbserver.dba.sql_dump.time_zones import zone_condition
 from kingbus_node.dbserver.dba.sql_dump.views import View, read_views, spread_staleness, write_views
 from kingbus_node.dbserver.dialect import Options, quote_name
 from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.facts.object_names import ObjectNames
 from kingbus_node.dbserver.provider_objects import is_provider_object, table_pattern
 
 _SYSTEM: Final = "mysql"
@@ -53,19 +58,29 @@ _MARIADB_ACCEPT_ALL: Final = (
 class DumpScript:
     """The SQL for all that a session's snapshot has. Methods raise OperationError and ServerError.
 
-    `row_counts`, `warnings` and `omissions` are complete once `pieces` has ended.
+    `row_counts`, `warnings` and `omissions` are complete once `pieces` and its reads have ended.
     """
 
-    def __init__(self, session: DumpSession, connect: Callable[[], DumpSession], managed: ManagedCopy | None) -> None:
+    def __init__(
+        self,
+        session: DumpSession,
+        connect: Callable[[], DumpSession],
+        managed: ManagedCopy | None,
+        names: ObjectNames,
+        range_bytes: int,
+    ) -> None:
         """List the tables and views. `connect` opens another session on the same server. `managed`: the record so far,
-        if the server is known to be a provider's. The provider's objects show that too.
+        if the server is known to be a provider's. The provider's objects show that too. `names`: the objects that
+        existed at the snapshot. `range_bytes`: see `Readers`.
         """
-        self._session, self._managed = session, managed
+        self._session, self._managed, self._names, self._range_bytes = session, managed, names, range_bytes
+        self._counting = threading.Lock()
         self.row_counts: dict[tuple[str, str], int] = {}
         self.warnings: list[str] = []
         self.omissions: list[str] = []  # sentences about a provider's objects, which the dump also records
         self._definitions = ExactDefinitions(session, connect, self.warnings.append)
-        self._databases = [*(name for name in list_databases(session) if name != "ndbinfo"), _SYSTEM]
+        databases = (name for name in list_databases(session) if names.may_have("database", name))
+        self._databases = [*(name for name in databases if name != "ndbinfo"), _SYSTEM]
         self._tables: dict[str, list[str]] = {name: [] for name in self._databases}
         self._sequences: list[tuple[str, str]] = []
         self._views: list[View] = []
@@ -73,6 +88,7 @@ class DumpScript:
             listed = [
                 (name, kind)
                 for name, kind in session.texts(f"SHOW FULL TABLES FROM {quote_name(database)}")
+                if names.may_have("table", database, name)
                 if not is_provider_object(database, name) or self._admit_provider_table(name, is_view=kind == "VIEW")
             ]
             self._views += read_views(session, database, [name for name, kind in listed if kind == "VIEW"])
@@ -92,7 +108,7 @@ class DumpScript:
         self._histograms = _read_histograms(session)
         self._updates_statistics = session.value("SELECT @@GLOBAL.innodb_stats_auto_recalc") in ("1", "ON")
 
-    def pieces(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[bytes]:
+    def pieces(self, gtids: ExecutedSet, position: FilePosition | None) -> Iterator[bytes | Read]:
         """Yield the dump of a snapshot with these `gtids`. With a `position`, it names that and sets no GTIDs."""
         yield from map(to_bytes, self._head(gtids, position))
         yield from map(to_bytes, self._missing_system_tables())
@@ -136,6 +152,8 @@ class DumpScript:
         """Return whether the dump is to create a program. A provider's may use what only its servers have, and a stock
         server allows no trigger on a system table.
         """
+        if not self._names.may_have(program.kind, program.database, program.name):
+            return False
         is_system_trigger = (program.database, program.kind) == (_SYSTEM, "TRIGGER")
         if not (is_system_trigger or is_provider_object(program.database, program.name)):
             return True
@@ -171,14 +189,14 @@ class DumpScript:
             yield f"{statement.replace('CREATE TABLE', 'CREATE TABLE IF NOT EXISTS', 1)};\n"
         session.release_tables()
 
-    def _tables_of(self, database: str) -> Iterator[bytes]:
+    def _tables_of(self, database: str) -> Iterator[bytes | Read]:
         name = quote_name(database)
         yield to_bytes(f"\n--\n-- Current Database: {' '.join(name.splitlines())}\n--\n\nUSE {name};\n")
         for table in self._tables[database]:
             yield from self._table(database, table)
 
-    def _table(self, database: str, name: str) -> Iterator[bytes]:
-        try:
+    def _table(self, database: str, name: str) -> Iterator[bytes | Read]:
+        with _reading(database, name):
             table = read_table(self._session, database, name)
             statement = self._definitions.statement(table)
             if is_provider_object(database, name):
@@ -188,10 +206,8 @@ class DumpScript:
             if table.columns:
                 yield from self._rows(table, zone_condition(table, statement))
             self._session.release_tables()
-        except QueryError as error:
-            raise OperationError(f"cannot read the table {database}.{name}: {error}") from error
 
-    def _rows(self, table: Table, condition: str) -> Iterator[bytes]:
+    def _rows(self, table: Table, condition: str) -> Iterator[bytes | Read]:
         name, before, after = quote_name(table.name), "", ""
         engine = "sequence" if table.definition.is_sequence else table.definition.engine
         if engine in ("myisam", "aria") and table.database != _SYSTEM:
@@ -202,10 +218,21 @@ class DumpScript:
             if not self._updates_statistics or table.definition.option("stats_auto_recalc") == ["0"]:
                 after += f"ANALYZE TABLE {name};\n"
         writer = RowWriter(self._session, table)
+        self._session.release_tables()
         yield to_bytes(before)
-        yield from writer.statements(condition)
+        for keys in split_table(self._session, table, writer.row_length, 0 if condition else self._range_bytes):
+            yield partial(self._read_range, table, writer, keys, condition)
         yield to_bytes(after + self._histograms.get((table.database, table.name), ""))
-        self.row_counts[table.database, table.name] = writer.count
+
+    def _read_range(
+        self, table: Table, whole: RowWriter, keys: str, condition: str, session: DumpSession
+    ) -> Iterator[bytes | None]:
+        name, writer = (table.database, table.name), whole.part(session, keys)
+        with _reading(*name):
+            yield from writer.statements(condition)
+            session.release_tables()
+        with self._counting:
+            self.row_counts[name] = self.row_counts.get(name, 0) + writer.count
         if writer.unmatched:
             self.warnings.append(
                 f"No time zone gives {writer.unmatched} rows of {table} the values that their generated columns have, "
@@ -221,6 +248,14 @@ class DumpScript:
                 yield f"\nUSE {quote_name(program.database)};\n"
                 yield from write_program(session, program, collation_of[program.database])
                 session.release_tables()
+
+
+@contextlib.contextmanager
+def _reading(database: str, name: str) -> Iterator[None]:
+    try:
+        yield
+    except QueryError as error:
+        raise OperationError(f"cannot read the table {database}.{name}: {error}") from error
 
 
 def _read_histograms(session: DumpSession) -> dict[tuple[str, str], str]:

@@ -59,11 +59,11 @@ class DumpSession(Queries):
         self.server_offset = int(self.value("SELECT TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), NOW())"))
         self.max_packet = int(self.value("SELECT @@max_allowed_packet"))
         self.set_time_zone(UTC)
+        self.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
 
     def begin(self) -> None:
         """Take the snapshot, in place of any earlier one."""
         self.query("ROLLBACK")  # at a commit, MariaDB would log the savepoint
-        self.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         self.query("START TRANSACTION WITH CONSISTENT SNAPSHOT")
         self.query("SAVEPOINT no_locks")
 
@@ -87,6 +87,9 @@ class DumpSession(Queries):
     def texts(self, sql: str) -> list[tuple[str, ...]]:
         """Return the rows of a query, with '' for NULL."""
         return [tuple(value or "" for value in row) for row in self.query(sql)]
+
+    def interrupt(self) -> None:
+        self._connection.interrupt()
 
     def close(self) -> None:
         self._connection.close()

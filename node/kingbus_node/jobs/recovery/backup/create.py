@@ -67,6 +67,7 @@ class _Running(NamedTuple):
 class BackupRequest:
     server: Address | None = None  # None for a replica that fits, or else the source
     command: str | None = None  # for bash, whose output is stored instead of a dump. It needs a `server`
+    connections: int = 0  # that read the rows of a dump; 0 for the default
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +101,10 @@ def create_backup(
     assert request.server is not None or command is None
     address, login = (request.server, login) if request.server else choose_server(context, check_dump)
     end, dialect, identity, filters, warnings = _check_server(catalog, login, address, command)
-    running = _dump(catalog, end, login, address) if command is None else _command(command, login, address)
+    if command is None:
+        running = _dump(catalog, end, login, address, request.connections)
+    else:
+        running = _command(command, login, address)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
     try:
         with running as output:
@@ -244,8 +248,10 @@ def _read_clock(server: Queries) -> float:
 
 
 @contextlib.contextmanager
-def _dump(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address) -> Iterator[_Running]:
-    with Dump(login, address, by_position=end.metadata.by_position) as dump:
+def _dump(
+    catalog: ArchiveCatalog, end: LogState, login: Login, address: Address, connections: int
+) -> Iterator[_Running]:
+    with Dump(login, address, by_position=end.metadata.by_position, connections=connections) as dump:
         with contextlib.closing(login.connect(address)) as connection:
             moment = _Moment(dump.gtids, _read_clock(connection))
         anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)

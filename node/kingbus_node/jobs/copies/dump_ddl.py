@@ -1,0 +1,64 @@
+"""Decides whether a statement that ran after a dump's snapshot changes what the dump reads. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import ChangeParser, Statement
+from kingbus_node.binlog.statement_kind import DEFINING, TABLES, statement_kind
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.tokens import NotUnderstoodError
+from kingbus_node.dbserver.facts.object_names import ObjectNames
+
+_DEFINE_NOTHING: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "DO", "ANALYZE")
+_REBUILD: Final = ("TRUNCATE", "OPTIMIZE", "REPAIR")
+_PROGRAMS: Final = ("PROCEDURE", "FUNCTION", "EVENT")
+_NOT_DEFINITIONS: Final = ("USER", "ROLE", "INSTANCE", "RESOURCE")  # accounts are dumped as rows, the others not at all
+_SHOWN: Final = 200  # characters
+
+
+def spoils_dump(statement: Statement, names: ObjectNames, finished: Container[TableName]) -> bool:
+    """Return whether a statement may have changed one of the dump's objects, or is not understood. Changes to rows do
+    not count. `finished`: the tables whose rows had all been read before it ran.
+    """
+    if statement_kind(statement.text, statement.sql_mode, truncated=statement.truncated).verb in _DEFINE_NOTHING:
+        return False
+    try:
+        return any(_spoils(ChangeParser(text, statement), names, finished) for text in statement.readings)
+    except (NotUnderstoodError, RecursionError):
+        return True
+
+
+def _spoils(parser: ChangeParser, names: ObjectNames, finished: Container[TableName]) -> bool:
+    def is_dumped(kind: str, name: TableName) -> bool:
+        is_unknown = not name.database or "\N{REPLACEMENT CHARACTER}" in str(name)
+        return is_unknown or names.may_have(kind, name.database or "", name.table or "")
+
+    tables = [change.table for change in parser.changes() if is_dumped("table", change.table)]
+    verb, kind = parser.verb, parser.kind
+    if verb in _REBUILD:
+        return any(table not in finished for table in tables)
+    if verb not in DEFINING or parser.temporary or kind in _NOT_DEFINITIONS:
+        return False
+    only_adds = verb == "CREATE" and parser.if_exists  # IF NOT EXISTS
+    if kind in TABLES:
+        return bool(tables) and not only_adds
+    if kind in ("DATABASE", "SCHEMA"):
+        return is_dumped("database", parser.subject) and not only_adds
+    if kind == "INDEX":
+        return bool(tables)
+    if kind == "TRIGGER":
+        # Without its own database, a new trigger is in that of its table.
+        return bool(tables) or (is_dumped(kind, parser.subject) and (verb != "CREATE" or parser.replaces))
+    if kind in _PROGRAMS:
+        return is_dumped(kind, parser.name()) and not only_adds
+    return True
+
+
+def abridge(statement: Statement) -> str:
+    """Return the start of a statement on one line, up to its first string, which may be a password."""
+    text = " ".join(statement.text.split())
+    start = re.split("['\"]", text[:_SHOWN])[0]
+    return text if start == text else f"{start}…"

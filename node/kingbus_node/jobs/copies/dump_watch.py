@@ -1,0 +1,147 @@
+"""Watches the things that a dump reads, but that its snapshot does not hold still: definitions, and tables outside
+InnoDB. Locking them for hours would stall the server.
+
+A dump has only the objects that existed at its snapshot, so new ones do not matter. The binlog shows the DDL on the
+others, and the tables show writes and unlogged changes. The tables alone would not show that two have swapped names. So
+where the binlog cannot be read, or lacks changes, the server's counts of such statements stand in for it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from collections.abc import Callable, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import Disconnected, ServerError
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.grants import Grants
+from kingbus_node.dbserver.facts.logged_statements import read_logged_statements
+from kingbus_node.dbserver.facts.object_names import read_object_names
+from kingbus_node.dbserver.facts.variables import read_variables
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.copies.dump_ddl import abridge, spoils_dump
+from kingbus_node.jobs.copies.dump_source import read_table_states, table_change
+from kingbus_node.util.waiting import polling
+
+_DDL: Final = re.compile(
+    r"Com_(create|alter|drop|rename)_(table|db|sequence|index|view|trigger|procedure|function|event|package.*)"
+)
+_SHOWN_BY_TABLES: Final = re.compile(r"(CREATE|DROP) (TABLE|DB|SEQUENCE)|DROP (VIEW|TRIGGER|PROCEDURE|FUNCTION)")
+_REST: Final = 50  # times as long as reading the tables took, before they are read again
+_BINLOG_WAIT: Final = 3.0  # seconds. MySQL shows the end of its binlog before it has synced it, and sends it only then
+
+
+class DumpWatch:
+    """Create it before the snapshot. Methods raise ServerError."""
+
+    def __init__(self, server: Queries, binlog_obstacle: str) -> None:
+        self._binlog_obstacle = binlog_obstacle
+        self._position: FilePosition | None = None  # up to which the binlog was checked
+        self.finished: AbstractSet[TableName] = frozenset()
+        """The tables whose rows had all been read before any statement that is still to be checked."""
+        began = time.monotonic()
+        self._counts = _read_counts(server)
+        self._tables = read_table_states(server)
+        self.names = read_object_names(server)
+        """The objects of the dump."""
+        self._rest_after(began)
+
+    def mark_snapshot(self, server: Queries, *, list_names: bool) -> None:
+        """Call this while the server's position is that of the snapshot."""
+        self._position = None if self._binlog_obstacle else read_binlog_end(server)
+        if list_names:
+            self.names = read_object_names(server)
+
+    def names_stood_still(self, server: Queries) -> bool:
+        """Return whether `names` are sure to be those of a snapshot that was marked without `list_names`."""
+        return read_object_names(server).exact == self.names.exact and _read_counts(server) == self._counts
+
+    def find_change(
+        self, connect: Callable[[], ServerConnection], finished: AbstractSet[TableName], *, is_last: bool
+    ) -> str | None:
+        """Describe a change that has spoilt the dump. `finished`: the tables whose rows have all been read.
+
+        Only with `is_last` does None mean that there is none.
+        """
+        change = None
+        if is_last or time.monotonic() >= self._tables_due:
+            with contextlib.closing(connect()) as connection:
+                change = self._find_in_tables(connection)
+        if statement := self._find_in_binlog(connect, finished, is_last=is_last):  # second, to name the cause of that
+            return statement
+        if change or not self._binlog_obstacle:
+            return change
+        with contextlib.closing(connect()) as connection:
+            for kind, count in _read_counts(connection).items():
+                if count != self._counts.get(kind) and not _SHOWN_BY_TABLES.fullmatch(kind):
+                    return f"{kind} was run, and the binlog cannot tell on what: {self._binlog_obstacle}"
+        return None
+
+    def _find_in_tables(self, server: Queries) -> str | None:
+        began = time.monotonic()
+        names, tables = read_object_names(server), read_table_states(server, self.names)
+        self._rest_after(began)
+        for kind, database, name in sorted(names.exact ^ self.names.exact):
+            # A server drops an event after its last run, and MySQL 5.7 may list a routine by the name of its last call.
+            is_respelled = kind in ("procedure", "function") and names.may_have(kind, database, name)
+            if kind != "event" and not is_respelled and self.names.may_have(kind, database, name):
+                return f"the {kind} {'.'.join(filter(None, (database, name)))} was created, dropped or renamed"
+        for table, state in tables.items():
+            if change := table_change(table, self._tables.get(table), state, is_finished=table in self.finished):
+                return change
+        return None
+
+    def _rest_after(self, began: float) -> None:
+        self._tables_due = began + (time.monotonic() - began) * _REST
+
+    def _find_in_binlog(
+        self, connect: Callable[[], ServerConnection], finished: AbstractSet[TableName], *, is_last: bool
+    ) -> str | None:
+        if self._position is None:
+            return None
+        for _ in polling(_BINLOG_WAIT, 0.1):
+            try:
+                with contextlib.closing(connect()) as connection:
+                    if (end := read_binlog_end(connection)) != self._position:
+                        for statement in read_logged_statements(connection, self._position, end):
+                            if spoils_dump(statement, self.names, self.finished):
+                                return f"this statement was run: {abridge(statement)}"
+            except (ServerError, BinlogError) as error:
+                problem = str(error)
+                if not isinstance(error, Disconnected):
+                    break
+                if not is_last:
+                    return None
+            else:
+                self._position, self.finished = end, finished
+                return None
+        self._position, self._binlog_obstacle = None, problem
+        return None
+
+
+def find_binlog_obstacle(server: Queries, grants: Grants) -> str:
+    """Return why the account cannot read all of the server's changes in its binlog, or ''. Raises ServerError."""
+    if missing := grants.missing(("REPLICATION SLAVE", server.dialect.binlog_monitor_privilege)):
+        return f"the account lacks {', '.join(missing)}"
+    status = read_binlog_status(server)
+    if status is None or status.filters:
+        return "it is off" if status is None else "it has filters"
+    settings = read_variables(server, ("log_replica_updates", "wsrep_on"))
+    if settings.get("log_replica_updates") != "ON" and (settings.get("wsrep_on") == "ON" or read_channels(server)):
+        return f"{settings.own_name('log_replica_updates')} is off"
+    return ""
+
+
+def _read_counts(server: Queries) -> Mapping[str, str | None]:
+    """Return how many statements of each kind of DDL, such as ALTER TABLE, have started."""
+    rows = server.query("SHOW GLOBAL STATUS LIKE 'Com%'")
+    return {str(name)[4:].upper().replace("_", " "): count for name, count in rows if _DDL.fullmatch(str(name))}

@@ -1,0 +1,177 @@
+"""A dump reads one snapshot over several connections, and only DDL on its own objects stops it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import pytest
+from support.servers.chain import SOURCE
+from support.servers.fixtures import Pool
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.sql_dump import readers
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import RELEASES
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.copies.dump import Dump
+from kingbus_node.util.addresses import Address
+
+SWAP = "RENAME TABLE shop.a TO shop.c, shop.b TO shop.a, shop.c TO shop.b"
+KEYS = {
+    "dense": ("k INT, PRIMARY KEY (k)", "n - 500"),
+    "sparse": ("k BIGINT UNSIGNED, PRIMARY KEY (k)", "18446744073709551615 - n * n"),
+    "falling": ("k INT, PRIMARY KEY (k DESC)", "n"),
+    "words": ("k VARCHAR(40), PRIMARY KEY (k)", "CONCAT(ELT(n % 3 + 1, 'a', 'A', 'ä'), MD5(n))"),
+    "days": ("k DATE, PRIMARY KEY (k, n)", "IF(n < 20, '2026-00-00', '2026-01-01' + INTERVAL n % 7 DAY)"),
+}
+
+
+@pytest.fixture(
+    scope="module",
+    params=[name if name in SOURCE.values() else pytest.param(name, marks=pytest.mark.long) for name in RELEASES],
+)
+def server(request, module_pool: Pool) -> Iterator[Server]:
+    """Yield a server with the account `plain`, which may not read the binlog, and has three connections."""
+    server = module_pool.server(request.param)
+    more = "REPLICATION CLIENT" if request.param == "mysql-5.7" else "REPLICATION CLIENT, XA_RECOVER_ADMIN"
+    more = "BINLOG MONITOR, SLAVE MONITOR" if server.flavor is Flavor.MARIADB else more
+    server.sql(
+        "CREATE USER plain WITH MAX_USER_CONNECTIONS 3",
+        f"GRANT SELECT, SHOW VIEW, TRIGGER, EVENT, RELOAD, {more} ON *.* TO plain",
+        "CREATE DATABASE shop CHARACTER SET utf8mb4",
+        "USE shop",
+        "SET sql_mode = ''",
+        *(f"CREATE TABLE {name} (n INT)" for name in ("a", "b", "cache")),
+        "INSERT INTO a VALUES " + ", ".join(f"({n})" for n in range(1000)),
+        *(f"CREATE TABLE {name} (n INT, v TEXT, {key})" for name, (key, _) in KEYS.items()),
+        *(f"INSERT INTO {name} SELECT n, REPEAT('x', 200), {value} FROM a" for name, (_, value) in KEYS.items()),
+    )
+    yield server
+    server.kill()
+
+
+def dump_of(server: Server, user: str = "root", connections: int = 0) -> Dump:
+    return Dump(Login(user), Address("127.0.0.1", server.port), connections=connections)
+
+
+def read(dump: Dump) -> bytes:
+    return b"".join(dump.chunks(1 << 20))
+
+
+def test_ranges_over_several_connections_have_the_rows_of_one_snapshot_in_order(server: Server, monkeypatch) -> None:
+    monkeypatch.setattr(readers, "_AHEAD", 100_000)
+    with dump_of(server, connections=1) as single:
+        expected = read(single)
+    with dump_of(server) as parallel:
+        server.sql(*(f"UPDATE shop.{name} SET v = REPEAT('y', 200)" for name in KEYS))
+        found = read(parallel)
+    assert parallel.fingerprints == single.fingerprints
+    for name in KEYS:
+        inserts = re.compile(rf"INSERT INTO `{name}` VALUES (.*);".encode())
+        assert len(inserts.findall(found)) > 10
+        assert [b",".join(inserts.findall(found))] == inserts.findall(expected)
+
+
+def test_dump_uses_fewer_connections_if_the_server_refuses_some(server: Server) -> None:
+    with dump_of(server, "plain", 2) as dump:
+        assert b"Dump completed" in read(dump)
+    assert "with 1 of 2 connections" in dump.warnings[0]
+
+
+def test_lost_connection_fails_the_dump(server: Server) -> None:
+    with dump_of(server) as dump:
+        server.sql(f"KILL {dump._sessions[2].value('SELECT CONNECTION_ID()')}")
+        with pytest.raises((ServerError, OperationError)):
+            read(dump)
+    assert dump.fingerprints is None
+
+
+@pytest.mark.parametrize("user", ["root", "plain"])
+def test_objects_created_after_the_snapshot_are_left_out(server: Server, user: str) -> None:
+    with dump_of(server, user, 1) as dump:
+        server.sql(
+            f"CREATE DATABASE later_{user}",
+            f"CREATE TABLE shop.later_{user} (n INT) ENGINE=MyISAM",
+            "CREATE TABLE shop.scratch LIKE shop.a",
+            "FLUSH BINARY LOGS",
+            "DROP TABLE shop.scratch",
+            "DROP VIEW IF EXISTS shop.nothing",
+        )
+        if user == "root":
+            server.sql(
+                "USE shop",
+                "CREATE TEMPORARY TABLE mine (n INT)",
+                "ALTER TABLE mine ADD KEY (n)",
+                "ALTER TABLE later_root ADD m INT",
+                "CREATE VIEW later_root_view AS SELECT * FROM a",
+                "CREATE TRIGGER later_root BEFORE INSERT ON later_root FOR EACH ROW SET @n = 1",
+                "INSERT INTO cache VALUES (1)",
+            )
+        assert f"later_{user}".encode() not in read(dump)
+    assert f"later_{user}" not in str(list(dump.fingerprints.objects))
+
+
+def test_table_created_just_before_the_snapshot_is_dumped(server: Server, monkeypatch) -> None:
+    block_commits = Dump._block_commits
+
+    def create_first(dump: Dump, connection) -> bool:
+        server.sql("CREATE TABLE IF NOT EXISTS shop.just_before (n INT)")
+        return block_commits(dump, connection)
+
+    monkeypatch.setattr(Dump, "_block_commits", create_first)
+    with dump_of(server) as dump:
+        server.sql("INSERT INTO shop.just_before VALUES (1)")
+        assert b"CREATE TABLE `just_before`" in read(dump)
+
+
+@pytest.mark.parametrize(("user", "reason"), [("root", SWAP), ("plain", "RENAME TABLE was run|altered or replaced")])
+def test_doomed_dump_stops_at_once(server: Server, user: str, reason: str, monkeypatch) -> None:
+    monkeypatch.setattr("kingbus_node.jobs.copies.dump._WATCH_INTERVAL", 0)
+    with dump_of(server, user, 1) as dump:
+        dump._fingerprinting.result()
+        server.sql(SWAP)
+        with pytest.raises(OperationError, match=reason):
+            next(dump.chunks(1))
+
+
+def test_table_may_be_truncated_only_once_it_has_been_read(server: Server, monkeypatch) -> None:
+    with dump_of(server) as dump:
+        server.sql("TRUNCATE shop.cache")
+        with pytest.raises(OperationError, match=r"TRUNCATE shop\.cache"):
+            read(dump)
+    with dump_of(server) as dump:
+        dump._fingerprinting.result()
+        chunks = dump.chunks(10_000)
+        assert any(b"INSERT INTO `dense`" in chunk for chunk in chunks)
+        with monkeypatch.context() as patch:
+            patch.setattr("kingbus_node.jobs.copies.dump._WATCH_INTERVAL", 0)
+            assert any(("shop", "cache") in dump._watch.finished for _ in chunks)
+        server.sql("TRUNCATE shop.cache")
+        assert b"Dump completed" in b"".join(chunks)
+
+
+def test_ddl_on_a_replica_that_does_not_log_it_fails_the_dump(server: Server, pool: Pool, request) -> None:
+    replica = pool.server(request.node.callspec.params["server"], {"log-slave-updates": "OFF", "server-id": 77})
+    replicate(replica, Upstream(server.port))
+    wait_caught_up(server, replica)
+    with dump_of(replica) as dump:
+        server.sql("ALTER DATABASE shop COLLATE utf8mb4_bin")
+        wait_caught_up(server, replica)
+        with pytest.raises(OperationError, match=r"ALTER DB was run.*_updates is off"):
+            read(dump)
+
+
+def test_ddl_in_a_purged_binlog_fails_the_dump(pool: Pool) -> None:
+    server = pool.server(SOURCE[Flavor.MARIADB])
+    server.sql("CREATE DATABASE shop")
+    with dump_of(server) as dump:
+        server.sql("ALTER DATABASE shop COLLATE utf8mb4_bin", "FLUSH BINARY LOGS")
+        purge = "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"
+        wait_until(lambda: len(server.sql(purge, "SHOW BINARY LOGS")) == 1, 60, "the purge")
+        with pytest.raises(OperationError, match="ALTER DB was run"):
+            read(dump)
