@@ -138,7 +138,9 @@ def outlasting_outages(bucket: Bucket, tick: Callable[[], None]) -> Iterator[Non
     try:
         yield
     finally:
-        job.has_ended, bucket.job = True, None
+        if not job.has_ended and bucket.down_since is None:  # otherwise queued requests would begin another wait
+            bucket.job = None
+        job.has_ended = True
 
 
 def is_awaited(bucket: Bucket) -> bool:
