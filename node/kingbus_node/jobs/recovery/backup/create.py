@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.ranges import end_state
 from kingbus_node.binlog.executed import ExecutedSet
@@ -106,7 +107,7 @@ def create_backup(
     else:
         running = _command(command, login, address)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
-    try:
+    with outlasting_outages(catalog.bucket, context.observer.check_interrupt), _deleted_on_failure(store, backup_id):
         with running as output:
             started, outline = time.time(), DumpOutline()
             chunks = output.chunks if output.dump is None else outline.collect(output.chunks)
@@ -145,11 +146,17 @@ def create_backup(
             **parts._asdict(),
         )
         store.commit(backup)
+    return BackupResult(backup, warnings)
+
+
+@contextlib.contextmanager
+def _deleted_on_failure(store: BackupStore, backup_id: str) -> Iterator[None]:
+    try:
+        yield
     except BaseException:
         with contextlib.suppress(StoreError, OSError):  # the account may not be allowed to; `prune` then does it
             store.delete(backup_id)
         raise
-    return BackupResult(backup, warnings)
 
 
 def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, command: str | None) -> _Checked:
