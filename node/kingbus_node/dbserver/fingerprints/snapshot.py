@@ -157,6 +157,14 @@ class Snapshot(Queries):
             if futures.wait([future], _TICK_INTERVAL).done:
                 return future.result()
 
+    @contextlib.contextmanager
+    def separate_session(self) -> Iterator[Queries]:
+        """Open a session outside the snapshot, for a read that a read-only transaction does not allow."""
+        with contextlib.closing(self._connect()) as connection:
+            neutralize_session(connection)
+            connection.query("SET SESSION TRANSACTION READ WRITE")
+            yield connection
+
     def close(self) -> None:
         """End the snapshot, and any statement that the server is still running for it."""
         if self._closed.is_set():

@@ -15,7 +15,7 @@ from kingbus_node.dbserver.dba.databases import list_databases
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
-from kingbus_node.dbserver.dba.sql_dump.programs import Program, list_programs, write_program
+from kingbus_node.dbserver.dba.sql_dump.programs import Program, UnreadableProgramError, list_programs, write_program
 from kingbus_node.dbserver.dba.sql_dump.ranges import split_table
 from kingbus_node.dbserver.dba.sql_dump.readers import Read
 from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
@@ -98,13 +98,7 @@ class DumpScript:
                 elif kind != "VIEW" and not (database == _SYSTEM and (name.startswith(_OWN_STATE) or name == _EVENTS)):
                     self._tables[database].append(name)
         self._views = spread_staleness(self._views)
-        self.warnings += (
-            f"The view {view.database}.{view.name} names a table, column or function that is gone, so no server can "
-            "create it. The dump has its definition as a comment, and a stand-in that fails alike. Drop it, or "
-            "repair it with CREATE OR REPLACE VIEW: a stand-in stays broken even if what it names comes back."
-            for view in self._views
-            if view.is_stale
-        )
+        self.warnings += (view.warning for view in self._views if view.is_stale)
         self._histograms = _read_histograms(session)
         self._updates_statistics = session.value("SELECT @@GLOBAL.innodb_stats_auto_recalc") in ("1", "ON")
 
@@ -246,7 +240,10 @@ class DumpScript:
         for program in list_programs(session):
             if program.database in collation_of and self._admit_program(program):
                 yield f"\nUSE {quote_name(program.database)};\n"
-                yield from write_program(session, program, collation_of[program.database])
+                try:
+                    yield from write_program(session, program, collation_of[program.database])
+                except UnreadableProgramError as error:
+                    self.warnings.append(str(error))
                 session.release_tables()
 
 
