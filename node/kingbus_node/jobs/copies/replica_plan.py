@@ -115,7 +115,7 @@ def plan_replica(
         raise OperationError(f"cannot clone {options.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
     find_client(session)
     why_not_clone = "" if session.dialect.is_mariadb else obstacle  # nobody expects a clone of MariaDB
-    streamed = StreamedDump(donor, cluster, by_position=at is not None)
+    streamed = StreamedDump(donor, cluster, by_position=at is not None, connections=options.connections)
     return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
 
 
