@@ -39,6 +39,7 @@ _GAP_REPORT_PERIOD: Final = 86400.0
 _MISSING_RPC: Final = "archive-missing"
 _FILES_RPC: Final = "archive-files"
 _MAX_FILES: Final = 10_000  # the most files to add to the catalogue at once
+_FIRST_FILES: Final = 500  # a multiple of what the archive process reads at once
 _MAX_SAMPLES: Final = 3600  # the most samples of the source's time to keep while nothing is being archived
 _STALL_TIMEOUT: Final = 60.0  # seconds of unknown progress before it is reported: a file system can hang
 _INTERVAL: Final = 1.0
@@ -212,7 +213,10 @@ class ArchiveController:
                 rows = rpc.call_leader(self._cluster, _FILES_RPC, index, _TIMEOUT)
                 if isinstance(rows, list) and (files := [FileInfo(*row) for row in rows if row[0] >= oldest]):
                     return files
-        return islice(self._archive.files_before(index, oldest), _MAX_FILES)
+        # Each file costs a request. The first batches are small, because replicas mostly wait for recent files.
+        known = CatalogueReader(self._log.directory)
+        count = min(_MAX_FILES, _FIRST_FILES * max(1, (known.last_id - known.first_id) // _FIRST_FILES))
+        return islice(self._archive.files_before(index, oldest), count)
 
     def _handle_files(self, index: object) -> object:
         """Return the binlog files before entry `index` to a follower; None if no known file starts there."""

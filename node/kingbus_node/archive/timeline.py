@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -78,23 +78,24 @@ def oldest_file_object(catalog: ArchiveCatalog) -> tuple[int | None, bool]:
             pass
         return None
 
-    def first_where(wanted: Callable[[ObjectMetadata], bool], low: int) -> ObjectMetadata | None:
+    def first_readable(low: int) -> ObjectMetadata | None:
         found, high = None, newest.last
         while low <= high:
             middle = (low + high) // 2
-            obj = readable(middle)
-            if obj is not None and wanted(obj):
-                found, high = obj, obj.first - 1
+            if (obj := readable(middle)) is None:
+                low = middle + 1
             else:
-                low = (middle if obj is None else obj.last) + 1
+                found, high = obj, obj.first - 1
         return found
 
-    oldest = readable(first) or first_where(lambda _: True, first) or newest
-    after = first_where(lambda obj: _current_file_start(obj) >= oldest.first, oldest.last + 1)
-    holder = newest if after is None else readable(_current_file_start(after))
+    oldest = readable(first) or first_readable(first) or newest
+    index = catalog.bisect(
+        lambda state: _current_file_start(state) >= oldest.first, oldest.last + 1, newest.last, near_low=True
+    )
+    after = readable(index) if index <= newest.last else None
+    holder = newest if after is None else readable(_current_file_start(LogState.from_json(after.snapshot)))
     return None if holder is None else holder.first, cold
 
 
-def _current_file_start(obj: ObjectMetadata) -> int:
-    file = LogState.from_json(obj.snapshot).file
-    return 0 if file is None else file.start_index
+def _current_file_start(state: LogState) -> int:
+    return 0 if state.file is None else state.file.start_index

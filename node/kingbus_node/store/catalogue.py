@@ -165,17 +165,20 @@ class Catalogue:
         live = self._file.size() // RECORD_SIZE - 1 - dead
         if dead < max(live, _MIN_PURGED_TO_COMPACT):
             return self
-        path = self._directory / CATALOGUE_NAME
-        data = read_at(self._file.fd, max(0, live) * RECORD_SIZE, RECORD_SIZE * (1 + dead))
-        write_atomically(path, _header_block(oldest_id) + data)
+        write_atomically(self._directory / CATALOGUE_NAME, _header_block(oldest_id), self._chunks_from(oldest_id))
         return Catalogue(self._directory)
 
     def prepend(self, files: Sequence[FileInfo]) -> Catalogue:
         """Prepend `files` (oldest first, ending just before `first_id`) and return the new catalogue."""
-        data = read_at(self._file.fd, self._file.size() - RECORD_SIZE, RECORD_SIZE)
-        records = b"".join(file.encode() for file in files)
-        write_atomically(self._directory / CATALOGUE_NAME, _header_block(files[0].id) + records + data)
+        head = b"".join([_header_block(files[0].id), *(file.encode() for file in files)])
+        write_atomically(self._directory / CATALOGUE_NAME, head, self._chunks_from(self.first_id))
         return Catalogue(self._directory)
+
+    def _chunks_from(self, file_id: int) -> Iterator[bytes]:
+        """Yield the records from a file's on, in chunks: those of a year can have 50 MB."""
+        size = RECORD_SIZE * _CHUNK
+        for offset in range(RECORD_SIZE * (1 + file_id - self.first_id), self._file.size(), size):
+            yield read_at(self._file.fd, size, offset)
 
     def truncate_after(self, last_id: int) -> None:
         size = RECORD_SIZE * (1 + last_id + 1 - self.first_id)

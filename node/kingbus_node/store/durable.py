@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -163,13 +163,15 @@ def fsync_directory(path: Path) -> None:
         os.close(fd)
 
 
-def write_atomically(path: Path, data: Buffer) -> None:
-    """Replace a file atomically and durably: a crash leaves either the old or the new content."""
+def write_atomically(path: Path, data: Buffer, more: Iterable[Buffer] = ()) -> None:
+    """Replace a file with `data` and `more`, durably: a crash leaves either the old or the new content."""
     temporary = path.with_name(path.name + ".tmp")
     try:
         fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o640)
         try:
-            write_at(fd, [data], 0)
+            end = write_at(fd, [data], 0)
+            for chunk in more:
+                end = write_at(fd, [chunk], end)
             fdatasync(fd)
         finally:
             os.close(fd)
