@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from kingbus_node.admin.local_files import Boundary
 from kingbus_node.store.errors import StoreError
 
 if TYPE_CHECKING:
@@ -27,12 +28,12 @@ class FileStarts:
         """`read` returns the start of the file that begins with an entry, or raises StoreError."""
         self._read = read
         self._changed = threading.Condition()
-        self._starts: dict[int, FileStart] = {}
+        self._starts: dict[int, Boundary] = {}
         self._pending: list[int] = []
         self._deadline = 0.0
         self._reading = False
 
-    def get(self, indexes: Sequence[int], timeout: float) -> dict[int, FileStart]:
+    def get(self, indexes: Sequence[int], timeout: float) -> dict[int, Boundary]:
         """Return the starts of the files that begin at the log `indexes`, as far as they are read within `timeout`
         seconds. Files are read in the given order; any others are dropped from the cache.
         """
@@ -57,7 +58,7 @@ class FileStarts:
             else:
                 if start is not None:
                     with self._changed:
-                        self._starts[index] = start
+                        self._starts[index] = Boundary(start.before.executed, start.before.timestamp, start.time)
 
     def _next(self) -> int | None:
         with self._changed:

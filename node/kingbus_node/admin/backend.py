@@ -274,8 +274,12 @@ class NodeBackend:
             first_backup=self.archive.state.first_backup(gap_time, metadata.reset_file) if self.archive else None,
         )
 
-    def binlogs(self) -> Sequence[Binlog]:
-        return self.binlog_index.list_files()
+    def binlogs(self, selection: binlog_search.FileSelection) -> Sequence[Binlog]:
+        return self.binlog_index.list_files(selection)
+
+    def binlog_sizes(self) -> Sequence[Binlog]:
+        """Return all files without their times and GTIDs, which may have to be read from the archive."""
+        return admin_status.binlogs(self.reader)
 
     def find(self, timestamp: float | None, gtid: str | None) -> BinlogPosition:
         """Return the first transaction from Unix time `timestamp` on, or else with `gtid`. Raises CommandRejected."""

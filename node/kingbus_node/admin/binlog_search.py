@@ -15,8 +15,9 @@ import logging
 import time
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
+from itertools import dropwhile, takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -27,18 +28,19 @@ from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.local_files import Boundary, LocalFiles, time_before
 from kingbus_node.api.binlogs import Binlog, BinlogPosition
 from kingbus_node.binlog.commit_time import SECOND, CommitTime, application_commit_time
-from kingbus_node.binlog.constants import GTID_EVENTS
+from kingbus_node.binlog.constants import GTID_EVENTS, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import gtid_text
-from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.binlog.executed import ExecutedSet, executed_set, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbRange, MariadbState
+from kingbus_node.binlog.wanted import WantedRanges, WantedSet
 from kingbus_node.source.imports import Import, imports_in
 from kingbus_node.source.names import split
 from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
-from kingbus_node.store.errors import PurgedError, StoreError
+from kingbus_node.store.errors import PurgedError, RetryLaterError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import accepted_purged
 from kingbus_node.store.stored_events import file_checksum
@@ -50,6 +52,19 @@ _LIST_TIMEOUT: Final = 3.0  # seconds that one listing may take
 _MAX_TIMESTAMP: Final = 2**32 - 1  # the largest event timestamp
 _MAX_UNNOTICED: Final = 30  # seconds from a poll of the source to the next, which notices an import, with a margin
 _BLOCK: Final = 64 << 10
+_GALLOP_FACTOR: Final = 4
+
+
+class FileSelection(NamedTuple):
+    """Consecutive files. They begin with the oldest, unless one of the first three fields is set."""
+
+    first: str | None = None  # begin with this file; none is selected if it does not exist
+    since: int | None = None  # begin with the last file that ends before this Unix time
+    gtids: str | None = None  # leave out the files before the first that can have one of these
+    limit: int | None = None
+
+
+_ALL_FILES: Final = FileSelection()
 
 
 class _Summary(NamedTuple):
@@ -79,11 +94,17 @@ class BinlogIndex:
         self._cache: dict[int, _Summary] = {}  # keyed by the index of a file's first entry
         self._known_start: dict[int, Boundary] = {}  # of the current file, keyed likewise
 
-    def list_files(self) -> list[Binlog]:
-        """Return the served files, oldest first."""
+    def list_files(self, selection: FileSelection = _ALL_FILES) -> list[Binlog]:
+        """Return the selected files, oldest first. Raises CommandRejected."""
         reader = self._reader
         state, since, deadline = reader.state(), reader.metadata().source.since_file, time.monotonic() + _LIST_TIMEOUT
-        files = [file for file in reader.files() if file.id <= state.file_id]
+        first = _first_selected(reader, selection)
+        if first is None:
+            return []
+        last = state.file_id if selection.limit is None else min(state.file_id, first.id + selection.limit - 1)
+        later = dropwhile(lambda file: file.id < first.id, reader.files(first.start_index))
+        # One more is read, because a file ends where the next one starts.
+        files = list(takewhile(lambda file: file.id <= min(last + 1, state.file_id), later))
         local, cache = reader.first_local_index, self._cache
         missing = {file.id for file in files if file.start_index not in cache}
         known = self._known_start
@@ -98,18 +119,26 @@ class BinlogIndex:
             if file.id in missing and (start := starts.get(file.id)) and (end := starts.get(file.id + 1)):
                 gtids = _gtids_between(start.executed, end.executed, gaps.get(file.id + 1))
                 summaries[file.start_index] = _Summary(start.starts, end.ends, gtids)
-                if gtids and file is files[-1]:  # until its first transaction, its start time can change
+                if gtids and file.id == state.file_id:  # until its first transaction, its start time can change
                     self._known_start = {file.start_index: start}
-        self._cache = {index: summary for index, summary in summaries.items() if index != files[-1].start_index}
+        # A job reads an archived file only once, and must not leave memory behind for each.
+        kept = {index: summary for index, summary in summaries.items() if index >= local or selection == _ALL_FILES}
+        closed = range(state.first_index, 0 if state.file is None else state.file.start_index)
+        self._cache = {index: summary for index, summary in (cache | kept).items() if index in closed}
         oldest = reader.state().oldest_file  # a purge may have run meanwhile
         listed = {
             file.id: replace(
                 admin_status.binlog(file, since, state.file_id), archived=file.start_index < local, **summary._asdict()
             )
             for file, summary in zip(files, _in_order(summaries.get(file.start_index) for file in files), strict=True)
-            if file.id >= oldest
+            if oldest <= file.id <= last
         }
-        return _with_gaps(listed, gaps, imports_in(state.metadata))
+        imports = imports_in(state.metadata)
+        if files and (following := files[-1]).id > last:
+            summary, start = summaries.get(following.start_index, _Summary()), starts.get(following.id)
+            until = summary.first_time if start is None else start.starts
+            imports = [each for each in imports if until is None or each.since.at // 1000 < until]
+        return _with_gaps(listed, gaps, imports)
 
     def _read_local(self, files: Sequence[FileInfo], deadline: float) -> dict[int, Boundary]:
         """Return the starts of `files` that can be read by the deadline, keyed by file id. Newer segments go first."""
@@ -131,11 +160,34 @@ class BinlogIndex:
             return {}
         indexes = [file.start_index for file in reversed(files)]
         found = self._archived.get(indexes, max(0.0, deadline - time.monotonic()))
-        return {
-            file.id: Boundary(start.before.executed, start.before.timestamp, start.time)
-            for file in files
-            if (start := found.get(file.start_index)) is not None
-        }
+        return {file.id: found[file.start_index] for file in files if file.start_index in found}
+
+
+def _first_selected(reader: LogReader, selection: FileSelection) -> FileInfo | None:
+    if selection.first is not None:
+        try:
+            return reader.file_by_name(selection.first)
+        except RetryLaterError as error:
+            raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
+    oldest = next(reader.files(), None)
+    with suppress(StoreError):  # then nothing is left out, and whoever reads the files learns which one is unreadable
+        if oldest is not None and selection.since is not None:
+            near = _file_near(reader, oldest, selection.since)
+            return reader.file(max(oldest.id, _first_ending_since(reader, near, selection.since).id - 1))
+        if selection.gtids is not None:
+            return _first_with_gtids(reader, selection.gtids) or oldest
+    return oldest
+
+
+def _first_with_gtids(reader: LogReader, text: str) -> FileInfo | None:
+    """Return the newest file before which the log has none of some GTIDs, written as in `Binlog.gtids`."""
+    try:
+        wanted = WantedRanges(text) if reader.state().flavor is Flavor.MARIADB else WantedSet(text)
+    except BinlogError as error:
+        raise CommandRejected(f"gtids={error}", Rejection.MALFORMED) from error
+    return reader.newest_file_where(
+        lambda before: not wanted.may_be_in(_gtids_between(executed_set(before.flavor), before, None) or "")
+    )
 
 
 @contextmanager
@@ -215,28 +267,28 @@ def find(reader: LogReader, when: float | None, gtid: str | None) -> BinlogPosit
 
 
 def _find_time(reader: LogReader, when: float) -> BinlogPosition:
-    files = list(reader.files())
-    if not files:
+    oldest = next(reader.files(), None)
+    if oldest is None:
         raise _not_found("there is no binlog file yet")
-    state, second, begin = reader.state(), int(when), files[0].start_index
+    state, second, begin = reader.state(), int(when), oldest.start_index
+    file = _file_near(reader, oldest, second)
     # Transactions without GTIDs leave no trace in the purged set.
-    follows_anonymous = state.metadata.gtids_after_anonymous is not None and split(files[0].source_name)[1] != 1
-    if (state.purged or follows_anonymous) and (
-        (first := _first_since(reader, begin, 0)) is None or second < first.position.time
+    follows_anonymous = state.metadata.gtids_after_anonymous is not None and split(oldest.source_name)[1] != 1
+    if (
+        file.id == oldest.id
+        and (state.purged or follows_anonymous)
+        and ((first := _first_since(reader, begin, 0)) is None or second < first.position.time)
     ):
-        oldest = LocalFiles(reader).start_of(files[0]).starts
-        if oldest is not None and second < oldest:
-            detail = f"{files[0].name} is the oldest file, from {_utc(oldest)}"
+        starts = LocalFiles(reader).start_of(oldest).starts
+        if starts is not None and second < starts:
+            detail = f"{oldest.name} is the oldest file, from {_utc(starts)}"
             raise _not_found(f"{_utc(when)} is before the oldest binlog: {detail}")
-    at = _last_archived_before(reader, files, second)
-    while at + 1 < len(files) and time_before(reader, files[at + 1]) < second:
-        at += 1
-    found = _first_since(reader, files[at].start_index, second)
+    found = _first_since(reader, _first_ending_since(reader, file, second).start_index, second)
     near = found or _last_transaction(reader, begin)
     if near is not None and near.commit.is_exact:
         found = _first_committed(reader, begin, near.entry, round(when * SECOND))
     if found is None:
-        newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
+        newest = f"the last event, in {reader.file(state.file_id).name}, is from {_utc(state.timestamp)}"
         raise _not_found(f"there is no transaction from {_utc(when)} or later: {newest}")
     return found.position
 
@@ -280,17 +332,34 @@ def _first_committed(reader: LogReader, begin: int, near: int, commit: int) -> _
     return _first_since(reader, max(begin, late - 1), 0, commit)
 
 
-def _last_archived_before(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
-    """Return the index in `files` of the last archive-only file that starts before `when`, or 0, by bisection.
-    It compares first transactions, because the times in the files' headers go back at a source switch.
+def _file_near(reader: LogReader, oldest: FileInfo, second: int) -> FileInfo:
+    """Return the last file that starts before `second`, up to the first one on this disk; `oldest` if there is none.
+
+    The search widens backwards from the disk, so that it fetches no distant files from the archive. It compares first
+    transactions, because the times in the files' headers go back at a source switch.
     """
 
-    def is_late(file: FileInfo) -> bool:
-        first = _first_since(reader, file.start_index, 0)
-        return first is None or first.position.time >= when
+    def is_late(file_id: int) -> bool:
+        first = _first_since(reader, reader.file(file_id).start_index, 0)
+        return first is None or first.position.time >= second
 
-    archived = sum(file.start_index < reader.first_local_index for file in files)
-    return max(0, bisect_left(files, True, hi=archived, key=is_late) - 1)
+    closed = range(oldest.id, reader.state().file_id)
+    low = oldest.id + bisect_left(
+        closed, reader.first_local_index, key=lambda file_id: reader.file(file_id).start_index
+    )
+    high, step = low, 1
+    while low > oldest.id and is_late(low):
+        low, high, step = max(oldest.id, low - step), low, _GALLOP_FACTOR * step
+    return reader.file(low + bisect_left(range(low + 1, high), True, key=is_late))
+
+
+def _first_ending_since(reader: LogReader, file: FileInfo, second: int) -> FileInfo:
+    """Return the first file from `file` on that ends at `second` or later, or else the newest."""
+    for following in map(reader.file, range(file.id + 1, reader.state().file_id + 1)):
+        if time_before(reader, following) >= second:
+            break
+        file = following
+    return file
 
 
 def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:

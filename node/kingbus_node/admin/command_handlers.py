@@ -172,7 +172,7 @@ class CommandHandlers:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected one of to and before")
         if body.keep_archived:
             return await self._free_disk(request, body)
-        files = await asyncio.to_thread(self._node.binlogs)
+        files = await asyncio.to_thread(self._node.binlog_sizes)
         outcome = await self._run(request, lambda: self._commands.purge(body.to, body.before, dry_run=body.dry_run))
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
         if outcome is None or not outcome.purged:

@@ -15,6 +15,7 @@ from aiohttp import web
 
 from kingbus_node.admin import page
 from kingbus_node.admin.backend import NodeBackend
+from kingbus_node.admin.binlog_search import FileSelection
 from kingbus_node.admin.health import assess
 from kingbus_node.admin.history import History, merge_samples
 from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
@@ -160,8 +161,17 @@ class QueryHandlers:
 
     # Routes about this node
 
-    async def binlogs(self, _request: web.Request) -> web.Response:
-        return json_response(list[Binlog], list(await asyncio.to_thread(self._node.binlogs)))
+    async def binlogs(self, request: web.Request) -> web.Response:
+        query, numbers = request.query, dict[str, int]()
+        if sum(name in query for name in ("from", "time", "gtids")) > 1:
+            return problem(HTTPStatus.BAD_REQUEST, "expected at most one of from, time and gtids")
+        for name in ("time", "limit"):
+            if (text := query.get(name)) is not None:
+                if not text.isdecimal() or len(text) > 18:
+                    return problem(HTTPStatus.BAD_REQUEST, f"{name}={text}: expected a whole number")
+                numbers[name] = int(text)
+        selection = FileSelection(query.get("from"), numbers.get("time"), query.get("gtids"), numbers.get("limit"))
+        return json_response(list[Binlog], list(await asyncio.to_thread(self._node.binlogs, selection)))
 
     async def binlog(self, request: web.Request) -> web.StreamResponse:
         name, start = request.match_info["name"], request.query.get("from", "4")

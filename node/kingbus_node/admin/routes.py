@@ -21,6 +21,12 @@ _SERVERS = {
     "servers": "HOST:PORT of each server, with commas. The header Kingbus-Source names one of them, or none, as of "
     "the log entry in Kingbus-Index. A node without quorum contact sends neither"
 }
+_FILES = {
+    "from": "begin with this file. The list is empty if there is no such file",
+    "time": "begin with the last file that ends before this Unix time, or else with the oldest",
+    "gtids": "leave out the files before the first that can have one of these GTIDs",
+    "limit": "return at most this many files",
+}
 _FORGET = {"forget": "true: forget a disconnected replica that will not return, instead of disconnecting one"}
 
 
@@ -93,7 +99,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("DELETE", "/v1/replicas/{id}/filtered", "Forget that a replica was filtered, once its data is replaced",
               commands.forget_filtered, by="leader"),
         Route("GET", "/v1/serving", "Get the addresses and ids that a new replica needs", commands.serving, Serving),
-        Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog]),
+        Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog], query=_FILES),
         Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, BinlogPosition,
               query=search),
         Route("POST", "/v1/binlogs/purge", "Purge old binlog files", commands.purge, PurgeResult, bodies.PurgeRequest,

@@ -4,9 +4,10 @@ know.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from http import HTTPStatus
+from itertools import dropwhile
 from typing import Final, TypeVar, cast
 from urllib.parse import quote, urlencode
 
@@ -23,6 +24,8 @@ COMMAND_TIMEOUT: Final = 200.0
 """Seconds. A command may have to wait for a new member or a new source."""
 _PROBE_TIMEOUT: Final = 3.0
 
+_BINLOG_PAGE: Final = 10  # files; the node downloads an object for each that is only in the archive
+_MAX_QUERY: Final = 2000  # characters that fit into a URL, also when they are escaped
 _T = TypeVar("_T")
 Download = AbstractContextManager[Callable[[int], bytes]]
 """Yields a function that reads up to n bytes, or b"" at the end."""
@@ -181,6 +184,30 @@ class AdminClient(AdminConnection):
     def binlogs(self, seconds: float | None = COMMAND_TIMEOUT) -> Sequence[Binlog]:
         """`seconds` is the timeout. None selects the client's own, which gives up sooner on a node that hangs."""
         return self._list(Binlog, self._get("/v1/binlogs", seconds))
+
+    def binlog(self, name: str, seconds: float | None = COMMAND_TIMEOUT) -> Binlog | None:
+        """Return one file; None if there is no such file. `seconds` is as for `binlogs`."""
+        return next(iter(self._binlog_page({"from": name, "limit": 1}, seconds)), None)
+
+    def binlogs_from(
+        self, first: str | None = None, *, time: int | None = None, gtids: str | None = None
+    ) -> Iterator[Binlog]:
+        """Yield the files from the one called `first`, or from one before a Unix `time` or before `gtids`, or else all.
+        The node lists a few at a time, so it reads only those from the archive that the caller comes to.
+        """
+        query = {"from": first, "time": time, "gtids": gtids if gtids and len(gtids) <= _MAX_QUERY else None}
+        page = self._binlog_page({**query, "limit": _BINLOG_PAGE})
+        while len(page) == _BINLOG_PAGE:
+            *closed, last = page  # the last one may still grow, so it is listed again with its successors
+            yield from closed
+            if not (page := self._binlog_page({"from": last.name, "limit": _BINLOG_PAGE})):
+                raise AdminError(f"{last.name} was purged before it could be read: try again")
+        yield from page
+
+    def _binlog_page(self, query: Mapping[str, object], seconds: float | None = COMMAND_TIMEOUT) -> list[Binlog]:
+        given = urlencode({key: value for key, value in query.items() if value is not None}, quote_via=quote)
+        files = self._list(Binlog, self._get(f"/v1/binlogs?{given}", seconds))  # earlier releases send all files
+        return list(dropwhile(lambda file: query["from"] not in (None, file.name), files))
 
     def find_gtid(self, gtid: str) -> BinlogPosition:
         return self._find({"gtid": gtid})

@@ -36,10 +36,11 @@ class FilePosition(NamedTuple):
 
     def reaches(self, other: FilePosition) -> bool:
         """Return whether this position is at or after `other`, in the same history."""
-        return self._order >= other._order
+        return self.order >= other.order
 
     @property
-    def _order(self) -> tuple[int, int]:
+    def order(self) -> tuple[int, int]:
+        """The key that sorts the positions of one history."""
         number = _NUMBER.search(self.file)
         return 0 if number is None else int(number[1]), self.offset
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 
 import pytest
-from support.servers.aged_site import AgedSite
-from support.servers.old_archive import take_sample
+from support.servers.aged_site import HOUR, AgedSite, utc
+from support.servers.old_archive import FILE_SECONDS, TABLE, take_sample
 from support.servers.restoring_into import ArchivedSource
 
 from kingbus_node.demo.servers.replication import executed_gtids
@@ -27,3 +28,26 @@ def test_generated_archive_verifies_and_restores(aged, module_pool):
         assert "no problems" in site.on_archive("archive", "verify").output
         site.restore(server := module_pool.server(RELEASE))
         assert executed_gtids(server) == site.archive.gtids_at(site.archive.end)
+
+
+def test_node_from_an_old_archive_downloads_only_what_a_job_reads(aged, tmp_path):
+    with aged(files=1200, backups=1) as site:
+        archive = site.archive
+        assert site.bootstrap().requests.total() < archive.files + 400
+        site.write_recent_binlogs()
+
+        recent = site.search_cluster(archive.end + HOUR + 1)
+        assert len(json.loads(recent.output)) == 60  # from more files than one listing has
+        idle = site.search_cluster(archive.end + 2 * HOUR + 1)
+        assert json.loads(idle.output) == []
+        assert (recent.requests + idle.requests)["GET"] < 20  # the uploader has some of its own
+
+        old = archive.start + 100 * FILE_SECONDS + 100
+        gtid = archive.gtids_at(old).replace(":1-", ":")
+        for command in (
+            ("search", "--table", TABLE, "--time", utc(old), "--until", utc(old + 1)),
+            ("export", "--gtids", gtid, "--to", str(tmp_path)),
+        ):
+            cost = site.on_node("binlogs", *command, "-o", "json")
+            assert gtid in cost.output
+            assert cost.requests.total() < 400

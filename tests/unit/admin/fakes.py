@@ -92,7 +92,10 @@ class FakeNode:
     def counters(self) -> Counters:
         return Counters(source_events=7, sent_bytes=8192, saved_bytes=900, replica_errors={1236: 2})
 
-    def binlogs(self) -> Sequence[Binlog]:
+    def binlog_sizes(self) -> Sequence[Binlog]:
+        return self.binlogs()
+
+    def binlogs(self, _selection=None) -> Sequence[Binlog]:
         return [
             Binlog("binlog.000001", 500, True, None, 0, 1700000000, 1700003600, f"{REPLICA.uuid}:1-4"),
             Binlog("binlog.000002", 1017, False),

@@ -19,13 +19,14 @@ from unit.serve.dumps import ServedLog, with_positions
 from unit.store.samples import write
 
 from kingbus_node.admin.archived_files import FileStarts
-from kingbus_node.admin.binlog_search import BinlogIndex, find
+from kingbus_node.admin.binlog_search import BinlogIndex, FileSelection, find
 from kingbus_node.archive.timeline import file_start
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
+from kingbus_node.store.metadata import ImportRecord, Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import KEY_PURGED
 from kingbus_node.util.errors import CommandRejected
@@ -192,6 +193,27 @@ def test_listing_replays_no_segment_that_one_source_wrote(flavor: Flavor, monkey
         monkeypatch.setattr(reader, "state_after", lambda at, earlier: replayed.append(at + 1) or replay(at, earlier))
         assert_listed(BinlogIndex(reader), written)
         assert sorted(replayed) == [reader.file(1).start_index, reader.file(2).start_index]
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_selected_files_are_listed_as_among_all_files(flavor: Flavor) -> None:
+    with history(flavor, [(change, 3) for change in CHANGES], 4096) as (written, _):
+        imported = ImportRecord("", f"{format_uuid(UUID)}:99", "", 1000 * written.times[8], None)
+        write(written.served.log, Entry(Kind.STATE, meta=Meta(json=Metadata.imports.to([imported]))))
+
+        def listed(**selection):
+            return BinlogIndex(written.served.reader).list_files(FileSelection(**selection))
+
+        files = listed()
+        assert [at for at, file in enumerate(files) if file.gap] == [2, 6]
+        for at, file in enumerate(written.files):
+            assert listed(first=file.name, limit=2) == files[at : at + 2]
+            assert listed(since=written.times[file.numbers[1]]) == files[max(0, at - 1) :]
+            assert listed(gtids=written.gtid(file.numbers[1])) == files[at:]
+        assert listed(first="binlog.000099") == listed(limit=0) == []
+        assert listed(since=2 * START) == files[-2:]
+        with pytest.raises(CommandRejected):
+            listed(gtids="all")
 
 
 @pytest.mark.parametrize("reader_type", [LogReader, ArchivedReader])

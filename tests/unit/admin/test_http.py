@@ -55,6 +55,12 @@ def test_status_has_the_documented_shape() -> None:
     assert set(storage) >= {"segments", "bytes", "oldest", "free_bytes"}
 
 
+@pytest.mark.parametrize("query", ["limit=-1", "limit=", "time=noon", "from=binlog.000001&time=1"])
+def test_invalid_selection_of_binlogs_is_refused(query: str) -> None:
+    with serving(FakeNode()) as server:
+        assert ask(server, f"/v1/binlogs?{query}").status == 400
+
+
 def test_ready_is_200_and_not_ready_says_why() -> None:
     node = FakeNode()
     with serving(node) as server:

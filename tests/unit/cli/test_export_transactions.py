@@ -19,7 +19,7 @@ from kingbus_node.binlog.mariadb import MariadbRange
 def url():
     """Serve a node that has purged its binlogs up to 0-1-5, and whose only file has none of the wanted transactions."""
     node = FakeNode(replace(STATUS, gtid=Gtid("0-2-20", "0-1-5")))
-    node.binlogs = lambda: [Binlog("binlog.000007", 900, False, gtids="0-2-6..20")]
+    node.binlogs = lambda _: [Binlog("binlog.000007", 900, False, gtids="0-2-6..20")]
     with serving(node) as server:
         yield f"http://{server.address}"
 

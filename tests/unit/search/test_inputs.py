@@ -119,7 +119,7 @@ def node(monkeypatch):
     ]
 
     def get(_client, path, _seconds):
-        if path != "/v1/binlogs":
+        if not path.startswith("/v1/binlogs?"):  # it ignores the parameters, as earlier releases do
             raise RefusedError("there is no such transaction", 404)
         return files
 

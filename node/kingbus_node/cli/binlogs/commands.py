@@ -290,7 +290,8 @@ def export(
     if missing or gtids is not None:
         _export_transactions(client, form, gtids, target, overwrite)
         return
-    known = {file.name: file.size for file in client.binlogs(seconds=None)}
+    listed = client.binlogs(seconds=None) if every else [client.binlog(name, seconds=None) for name in files]
+    known = {file.name: file.size for file in listed if file is not None}
     unknown = [name for name in files if name not in known]
     if unknown:
         raise click.ClickException(f"there is no binlog file {', '.join(unknown)}; kingbus binlogs list shows them")

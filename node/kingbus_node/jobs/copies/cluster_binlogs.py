@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from functools import partial
 
 from kingbus_node.api.client import AdminClient
@@ -20,9 +20,9 @@ class ApiBinlogs:
     def __init__(self, client: AdminClient) -> None:
         self._client = client
 
-    def files(self) -> list[str]:
-        """Return their names, oldest first."""
-        return [file.name for file in self._client.binlogs()]
+    def files(self, first: str | None = None) -> Iterator[str]:
+        """Yield their names in order, from `first` on or else from the oldest."""
+        return (file.name for file in self._client.binlogs_from(first))
 
     def find(self, gtid: str) -> FilePosition | None:
         """Return where a transaction starts, or None if no file has it."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from itertools import chain, islice
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, changed_tables
@@ -78,7 +79,6 @@ def _events_after(
     cluster: ClusterView, position: ExecutedSet, at: FilePosition | None, tick: Callable[[], None]
 ) -> Iterator[bytes | EventBlock]:
     """Yield the cluster's events from where a copy ends, or from earlier."""
-    starts = [FilePosition(name, FIRST_POSITION) for name in cluster.binlogs.files()]
     if at is None:
         firsts = [cluster.binlogs.find(gtid) for _, gtid in cluster.executed.first_beyond(position)]
         if not firsts:
@@ -87,9 +87,8 @@ def _events_after(
         if None not in firsts:
             found = [first for first in firsts if first is not None]
             at = next(first for first in found if all(other.reaches(first) for other in found))
-    if at is not None:
-        starts = [at, *(start for start in starts if start.file != at.file and start.reaches(at))]
-    for start in starts:
+    starts = (FilePosition(name, FIRST_POSITION) for name in cluster.binlogs.files(None if at is None else at.file))
+    for start in starts if at is None else chain([at], islice(starts, 1, None)):
         with closing(cluster.binlogs.read(start)) as chunks:
             for chunk in chunks:
                 tick()

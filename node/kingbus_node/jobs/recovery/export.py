@@ -82,9 +82,11 @@ def _download(client: AdminClient, wanted: WantedGtids, out: BinaryIO) -> int:
     """Write the binlog file to `out`, and return the number of its transactions."""
     binlogs, count = ApiBinlogs(client), 0
     out.write(BINLOG_MAGIC)
-    for file in client.binlogs():
+    for file in client.binlogs_from(gtids=str(wanted)):
+        if not str(wanted):
+            break
         try:
-            if str(wanted) and (file.gtids is None or wanted.may_be_in(file.gtids)):
+            if file.gtids is None or wanted.may_be_in(file.gtids):
                 with closing(binlogs.read(FilePosition(file.name, FIRST_POSITION))) as chunks:
                     count += _copy(chunks, wanted, out)
         except BinlogError as error:

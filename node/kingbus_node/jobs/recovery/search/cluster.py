@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import dropwhile
+from collections.abc import Iterable, Iterator
+from itertools import chain, dropwhile
 from typing import Final
 
 from kingbus_node.api.binlogs import Binlog, BinlogPosition
@@ -30,25 +30,28 @@ class ServedBinlogs:
     def read(self, since: int | None) -> Iterator[Run | Gap]:
         """Yield the binlogs from `since` (Unix microseconds), or a little earlier, to the last committed event."""
         found = None if since is None else self._find(since // SECOND)
-        listed = self._client.binlogs()  # second, so that it has the found file
-        if found is not None and (files := _from_file(listed, found.file)):
-            position = found.position
-        else:
-            files, position = list(dropwhile(lambda file: _is_before(file.last_time, since), listed)), FIRST_POSITION
-        begins = listed[0].first_time if listed else None
-        self.starts_at_oldest = len(files) == len(listed) and (
-            since is None or begins is None or since < begins * SECOND
+        files = self._client.binlogs_from(time=None if since is None else max(0, since // SECOND))
+        if (first := next(files, None)) is None:
+            return
+        # Only the oldest file can be listed first although it begins after `since`.
+        self.starts_at_oldest = (found is None or found.file == first.name) and (
+            since is None or first.first_time is None or since < first.first_time * SECOND
         )
-        yield from self._read_files(files, position, since)
+        if found is not None:
+            yield from self.read_from(FilePosition(found.file, found.position), since)
+        else:
+            files = dropwhile(lambda file: _is_before(file.last_time, since), chain([first], files))
+            yield from self._read_files(files, FIRST_POSITION, since)
 
-    def read_from(self, start: FilePosition, since: int) -> Iterator[Run | Gap]:
+    def read_from(self, start: FilePosition, since: int | None) -> Iterator[Run | Gap]:
         """Yield the binlogs from the transaction at `start`, which was committed at `since` or later."""
-        files = _from_file(self._client.binlogs(), start.file)
-        if not files:
+        files = self._client.binlogs_from(start.file)
+        if (first := next(files, None)) is None:
             yield Gap(f"{start.file} has been purged")
-        yield from self._read_files(files, start.offset, since)
+        else:
+            yield from self._read_files(chain([first], files), start.offset, since)
 
-    def _read_files(self, files: Sequence[Binlog], position: int, since: int | None) -> Iterator[Run | Gap]:
+    def _read_files(self, files: Iterable[Binlog], position: int, since: int | None) -> Iterator[Run | Gap]:
         failures = 0
         for file in files:
             if file.gap and not _is_before(file.gap_time, since):
@@ -82,10 +85,6 @@ class ServedBinlogs:
         except AdminError as error:
             self._error = str(error)
             raise IncompleteError from error
-
-
-def _from_file(files: Sequence[Binlog], name: str) -> list[Binlog]:
-    return list(dropwhile(lambda file: file.name != name, files))
 
 
 def _is_before(second: int | None, since: int | None) -> bool:
