@@ -1,52 +1,51 @@
-"""Feeds SQL to the server's own client program."""
+"""Feeds SQL to the server's own client program, and reads its errors."""
 
 from __future__ import annotations
 
-import contextlib
+import fcntl
 import os
+import re
 import secrets
 import select
 import subprocess
-import tempfile
-from collections.abc import Callable, Iterator, Sequence
-from typing import IO, Final
+import sys
+import termios
+from collections.abc import Callable, Sequence
+from typing import IO, Final, NamedTuple
+
+from pymysql.constants import ER
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import ClientProgram
-from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.object_errors import NO_TABLESPACE, is_about_object
 
-_ARGUMENTS: Final = (
+ARGUMENTS: Final = (
     "--binary-mode",  # also keeps a dump from running the client's own commands, such as `system`
     "--comments",  # those inside stored programs
+    "--force",  # so the caller must await each statement that later ones rely on
     "--skip-reconnect",
     "--default-character-set=utf8mb4",
     "--max-allowed-packet=1073741824",
     "--unbuffered",
     "--skip-column-names",
+    "--loose-skip-print-query-on-error",
 )
-_NO_TABLESPACE: Final = ("ERROR 3510 ", "ERROR 1812 ")  # ER_TABLESPACE_MISSING_WITH_NAME, and 5.7's code
+_ERROR: Final = re.compile(r"^ERROR(?: (\d+)(?: \(\w+\))?)?(?: at line (\d+))?: (.*)", re.MULTILINE)
 _POLL_INTERVAL: Final = 0.2
-_ERROR_BYTES: Final = 1000
-_OUTPUT_BYTES: Final = 1 << 16
+_READ_BYTES: Final = 1 << 16
 
 
-@contextlib.contextmanager
-def running_client(session: DbaSession, program: ClientProgram, tick: Callable[[], None]) -> Iterator[LoadingClient]:
-    """Start the client on the session's server, and kill it at the end. It calls `tick` often while it waits."""
-    with (
-        tempfile.TemporaryFile() as errors,
-        session.login.start(
-            program, session.address, _ARGUMENTS, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors
-        ) as process,
-    ):
-        try:
-            yield LoadingClient(process, errors, f"{program.path} could not load the dump into {session.address}", tick)
-        finally:
-            process.kill()
+class ClientError(NamedTuple):
+    line: int  # of the dump
+    error: QueryError  # with the code 0 if it is the client's own
 
 
-class LoadingClient:
-    """A running client. Once it has failed, methods raise OperationError, with the message `failure` and its error."""
+class ClientProcess:
+    """A running client. Methods raise OperationError, with the message `failure`, once it has ended or has had an
+    error that is not about one object. They call `tick` often while they wait.
+
+    `line`: that of the dump which is sent next. `delimiter`: the one in effect, which the caller keeps up to date.
+    """
 
     def __init__(
         self, process: subprocess.Popen[bytes], errors: IO[bytes], failure: str, tick: Callable[[], None]
@@ -54,53 +53,120 @@ class LoadingClient:
         assert process.stdin is not None
         assert process.stdout is not None
         self._process, self._input, self._output = process, process.stdin, process.stdout
-        self._errors, self._failure, self._tick = errors, failure, tick
-        self._printed = b""  # the end of its output
+        self._error_file, self._failure, self._tick = errors, failure, tick
+        self.line, self.delimiter = 1, b";"
+        self._own_lines = 0  # sent besides the dump's, less those that were skipped
+        self._has_answered = False
+        self._printed = self._complaint = b""  # the ends of its output and of its messages
+        self._errors: list[ClientError] = []
+        self._errors_read = 0  # bytes
+        self._question_line: int | None = None  # as the client counts
         os.set_blocking(self._input.fileno(), False)
 
     def send(self, sql: bytes) -> None:
+        """Send a part of the dump."""
+        self._write(sql)
+        self.line += sql.count(b"\n")
+
+    def skip_lines(self, count: int) -> None:
+        self.line += count
+        self._own_lines -= count
+
+    def ask(self, expressions: Sequence[str] = (), first: Sequence[bytes] = (), own: bytes = b"") -> list[str]:
+        """Wait until all that was sent has run, and return the values of some expressions. Before that, send `own`,
+        which is SQL with its delimiter, and run the statements `first`, which must succeed.
+        """
+        mark = secrets.token_hex(8)
+        query = f"SELECT {', '.join([repr(mark), *expressions, repr(mark)])} LIMIT 1".encode(errors="surrogateescape")
+        text = own + self.delimiter.join([*first, query, b"\n"])
+        self._question_line = self.line + self._own_lines + own.count(b"\n")
+        self._write(text)
+        nudges = 0
+        while len(parts := self._printed.split(mark.encode())) < 3:
+            if nudges > 1:
+                raise self.failure(f"a quote or a comment before line {self.line} has no end")
+            # The client reads only when it has run all whole lines. If it takes more, it has missed the question.
+            is_read = _unread_bytes(self._input) == 0
+            if not self._wait() and is_read:
+                self._write(b"\n")
+                nudges += 1
+        self._read_errors()
+        self._printed, self._question_line, self._has_answered = b"", None, True
+        self._own_lines += text.count(b"\n") + nudges
+        return parts[1].decode().split("\t")[1:-1]
+
+    def take_errors(self) -> list[ClientError]:
+        """Return the errors since the last call, each of which may concern only its object."""
+        self._read_errors()
+        errors, self._errors = self._errors, []
+        return errors
+
+    def check(self) -> None:
+        """Raise OperationError for any error that was not taken."""
+        if errors := self.take_errors():
+            raise self.failure_at(errors[0])
+
+    def finish(self) -> None:
+        """Wait until it has run all that was sent without an error, and has ended."""
+        self._input.close()
+        while self._process.returncode is None:
+            self._wait()
+            self.check()
+
+    def failure(self, reason: object) -> OperationError:
+        return OperationError(f"{self._failure}: {reason}", Reason.LOAD)
+
+    def failure_at(self, found: ClientError) -> OperationError:
+        line, error = found
+        text = re.sub(r" near '.*", "", error.text)  # that part of the statement may have a password's hash
+        if error.code in NO_TABLESPACE:
+            text += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
+        code, place = f" {error.code}" if error.code else "", f" at line {line}" if line > 0 else ""
+        return self.failure(f"ERROR{code}{place}: {text}")
+
+    def _write(self, sql: bytes) -> None:
         rest = memoryview(sql)
         while rest:
             try:
                 rest = rest[os.write(self._input.fileno(), rest) :]
             except BlockingIOError:
-                if not self._wait([self._input]):
-                    raise self._error() from None
+                self._wait([self._input])
             except BrokenPipeError:
-                raise self._error() from None
-
-    def commit_and_select(self, expressions: Sequence[str]) -> list[str]:
-        """Wait until all that was sent is committed, and return the values of some expressions. This sends one line."""
-        mark = secrets.token_hex(8)
-        self.send(f"COMMIT; SELECT '{mark}', {', '.join(expressions)}, '{mark}';\n".encode())
-        while len(parts := self._printed.split(mark.encode())) < 3:
-            if not self._wait():
-                raise self._error()
-        return parts[1].decode().split("\t")[1:-1]
-
-    def finish(self) -> None:
-        """Wait until it has run all that was sent, and has ended."""
-        self._input.close()
-        while self._wait():
-            pass
-        if self._process.wait():
-            raise self._error()
+                self._note_end()
 
     def _wait(self, to_write: Sequence[IO[bytes]] = ()) -> bool:
-        """Wait a moment for output, or for room in the pipe. Return False if the output has ended."""
+        """Wait a moment for output, or for room in the pipe. Return whether there was output."""
         self._tick()
         if not select.select([self._output], to_write, [], _POLL_INTERVAL)[0]:
-            return True
-        data = os.read(self._output.fileno(), _OUTPUT_BYTES)
-        self._printed = self._printed[-_OUTPUT_BYTES:] + data
-        return bool(data)
+            self._read_errors()
+            return False
+        if not (data := os.read(self._output.fileno(), _READ_BYTES)):
+            self._note_end()
+        self._printed = self._printed[-_READ_BYTES:] + data
+        return True
 
-    def _error(self) -> OperationError:
+    def _note_end(self) -> None:
         code = self._process.wait()
-        self._errors.seek(max(0, self._errors.seek(0, os.SEEK_END) - _ERROR_BYTES))
-        # The client may quote the statement before its error, and that may have a password's hash.
-        lines = self._errors.read().decode(errors="replace").strip().splitlines() or [f"exit code {code}"]
-        error = next((line for line in reversed(lines) if line.startswith("ERROR")), lines[-1])
-        if error.startswith(_NO_TABLESPACE):
-            error += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
-        return OperationError(f"{self._failure}: {error}", Reason.LOAD)
+        self.check()
+        if code or not self._input.closed:
+            said = self._complaint.decode(errors="replace") if code > 0 else ""
+            raise self.failure(said or f"exit code {code}")
+
+    def _read_errors(self) -> None:
+        while data := os.pread(self._error_file.fileno(), _READ_BYTES, self._errors_read):
+            end = data.rfind(b"\n") + 1
+            if not end and len(data) < _READ_BYTES:
+                return  # the client is still writing that line
+            if not self._has_answered:  # later on, it may quote a statement, which may have a password's hash
+                self._complaint = data.strip().rpartition(b"\n")[2]
+            self._errors_read += end or len(data)
+            for code, line, text in _ERROR.findall(data[: end or None].decode(errors="replace")):
+                found = ClientError(int(line or 0) - self._own_lines, QueryError(int(code or 0), text))
+                may_go_on = is_about_object(found.error.code) and int(line or 0) != self._question_line
+                if not may_go_on and found.error.code != ER.ERROR_DURING_COMMIT:  # see `TableRows.recover`
+                    raise self.failure_at(found)
+                self._errors.append(found)
+
+
+def _unread_bytes(pipe: IO[bytes]) -> int:
+    return int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)

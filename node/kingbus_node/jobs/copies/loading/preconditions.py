@@ -50,7 +50,7 @@ def can_announce_roles(session: DbaSession) -> bool:
     return session.dialect.is_mariadb and not session.grants.missing(("CREATE USER", "CREATE TEMPORARY TABLES"))
 
 
-def announce_role(run: RunStatement, role: bytes) -> None:
+def announce_role(run: RunStatement, role: bytes, *, may_grant: bool) -> None:
     """Make MariaDB know a role until its next FLUSH PRIVILEGES, and leave the grant tables as they are.
 
     A dump's accounts take effect only after the load, and the server takes an unknown role for the user `role`@`%`.
@@ -58,10 +58,12 @@ def announce_role(run: RunStatement, role: bytes) -> None:
     name = b"X'%b'" % unquote(role).encode(errors="surrogateescape").hex().encode()
     rows = {table: b"FROM mysql.%b WHERE (User = %b AND Host = '')" % (table, name) for table in _GRANT_TABLES}
     rows[b"roles_mapping"] += b" OR Role = %b" % name
-    for table, its_rows in rows.items():  # CREATE ROLE does nothing if any of these exists
+    for table, its_rows in rows.items():  # CREATE ROLE fails if any of these exists
         run(b"CREATE TEMPORARY TABLE mysql.kingbus_%b ENGINE = Aria SELECT * %b" % (table, its_rows))
         run(b"DELETE %b" % its_rows)
-    attempt(run, b"CREATE ROLE IF NOT EXISTS %b" % role)
+    if attempt(run, b"CREATE ROLE %b" % role) is None and may_grant:
+        # A view needs these of the definers of what it uses. Only the load's own account has a role that is new.
+        attempt(run, b"GRANT SELECT, EXECUTE ON *.* TO %b" % role)
     for table, its_rows in rows.items():
         run(b"DELETE %b" % its_rows)
         run(b"INSERT INTO mysql.%b SELECT * FROM mysql.kingbus_%b" % (table, table))

@@ -34,14 +34,14 @@ class Refusals:
         self._row_counts: Counter[tuple[str, str]] = Counter()
         self._has_more = False
 
-    def add_object(self, label: str, sql: bytes, error: QueryError) -> None:
+    def add_object(self, label: str, sql: bytes, error: QueryError, remark: str = "") -> None:
         """Record a statement, unless its object has an earlier one. `label` is as in ``view shop.latest``."""
         text = _shorten(sql, _SQL_BYTES)
         has_secret = _HAS_SECRET.search(sql.decode(errors="replace"))
         reason, text = _without_values(error, text, 0) if has_secret else (str(error), text)
         with self._lock:
             if label in self._objects or self._has_room():
-                self._objects.setdefault(label, _entry(f"{label}{NOT_CREATED}{reason}", text))
+                self._objects.setdefault(label, _entry(f"{label}{NOT_CREATED}{reason}{remark}", text))
 
     def add_rows(self, table: tuple[str, str], sql: bytes, error: QueryError, count: int = 1) -> None:
         with self._lock:

@@ -1,4 +1,4 @@
-"""Stores what can be stored of an INSERT that the server has refused."""
+"""Stores what can be stored of a table whose INSERT or definition the server has refused."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Final
 
 from pymysql.constants import ER
 
-from kingbus_node.dbserver.create_table import CreateTable
+from kingbus_node.dbserver.create_table import WITHOUT_OWN_ROWS, CreateTable
 from kingbus_node.dbserver.dba.sql_dump.session import to_bytes
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.errors import QueryError
@@ -55,15 +55,25 @@ class TableRows:
     def definition(self) -> CreateTable:
         return CreateTable(self._text.decode(errors="surrogateescape"), {})
 
+    def create_stand_in(self, run: RunStatement) -> bool:
+        """Create a plain table in place of one whose definition was refused, and return whether that was possible."""
+        create = f"CREATE TABLE {quote_name(self.name[1])} "
+        return any(attempt(run, to_bytes(create + text)) is None for text in _plain_definitions(self.definition))
+
     def insert(self, sql: bytes, run: RunStatement) -> None:
         """Insert rows into an InnoDB table."""
-        if error := attempt(run, sql):
+        try:
+            run(sql)
+        except QueryError as error:
             self.recover(sql, error, run, lambda: 0)
 
     def recover(self, sql: bytes, error: QueryError, run: RunStatement, count_kept: Callable[[], int]) -> None:
         """Halve a refused INSERT until the rows at fault are found, and record those. `count_kept` returns how many
         rows the statement that has just failed has left in a table without transactions.
         """
+        # MariaDB fills an empty table in bulk, and then has only that error for a duplicate.
+        if not is_about_object(error.code) and error.code != ER.ERROR_DURING_COMMIT:
+            raise error
         head = _HEAD.match(sql)
         rows = _split_rows(sql, head.end()) if head else []
         if head is None or not rows or error.code in _OF_EVERY_ROW:
@@ -82,8 +92,10 @@ class TableRows:
                 store(rest[len(rest) // 2 :])
 
         rows = rows[count_kept() :]
+        run(b"SET @kingbus_checks = @@unique_checks, unique_checks = 1")  # not in bulk
         with self._without_virtual_columns(run) if head["columns"] else contextlib.nullcontext():
             store(rows)
+        run(b"SET unique_checks = @kingbus_checks")
 
     @contextlib.contextmanager
     def _without_virtual_columns(self, run: RunStatement) -> Iterator[None]:
@@ -102,6 +114,23 @@ class TableRows:
             if are_dropped and attempt(run, adding + _IN_PLACE) and (error := attempt(run, adding)):
                 label = f"the virtual columns of {ObjectName.of_table(*self.name).label}"
                 self._refusals.add_object(label, adding, error)
+
+
+def _plain_definitions(table: CreateTable) -> Iterator[str]:
+    """Yield a table's columns with its engine, collations and primary key, and then without. A generated column becomes
+    an ordinary one, because row events go by the places of the columns.
+    """
+    if table.engine in WITHOUT_OWN_ROWS or table.is_sequence:
+        return
+    bare, collated = [], []
+    for column in table.columns:
+        charset, is_collated, _ = column.collation.partition("_")
+        bare.append(f"{column.quoted_name} {column.declaration}{f' CHARACTER SET {charset}' if charset else ''}")
+        collated.append(bare[-1] + (f" COLLATE {column.collation}" if is_collated else ""))
+    generated = {column.quoted_name for column in table.columns if column.formula}
+    keys = (key for key in table.constraints if key[0] == "primary" and generated.isdisjoint(key))
+    yield f"({', '.join([*collated, *map(' '.join, keys)])}) ENGINE = {table.engine}"
+    yield f"({', '.join(bare)}) ENGINE = InnoDB"
 
 
 def _detachable_columns(table: CreateTable) -> dict[str, str]:

@@ -1,7 +1,8 @@
 """Runs a dump's pieces in the server's own client program, and goes on after an object that the server refuses.
 
 1. A piece is sent only when the one before it has ended, so nothing runs after an error that must stop the load.
-2. A refused definition is recorded, and left out. A refused INSERT is taken apart, and so each one is a transaction.
+2. A refused definition is recorded, and left out; a table gets a stand-in for its rows. A refused INSERT is taken
+   apart, and so each one is a transaction.
 3. Any other error stops the load: one that is about the server, and one in a setting, in a database, in a system table,
    or in a part of the dump that is not understood.
 """
@@ -24,8 +25,9 @@ from kingbus_node.dbserver.dba.login import ClientProgram
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote_name
 from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.object_errors import is_about_object
 from kingbus_node.jobs.copies.loading import preconditions
-from kingbus_node.jobs.copies.loading.client_process import ARGUMENTS, ClientError, ClientProcess
+from kingbus_node.jobs.copies.loading.client import ARGUMENTS, ClientError, ClientProcess
 from kingbus_node.jobs.copies.loading.connections import RunStatement
 from kingbus_node.jobs.copies.loading.pieces import DumpPiece, PieceKind
 from kingbus_node.jobs.copies.loading.refusals import Refusals
@@ -53,7 +55,7 @@ def running_client(
         try:
             failure = f"{program.path} could not load the dump into {session.address}"
             client = ClientProcess(process, errors, failure, tick)
-            yield LoadingClient(client, refusals, announces_roles=preconditions.can_announce_roles(session))
+            yield LoadingClient(client, refusals, session)
         finally:
             process.kill()
 
@@ -61,8 +63,9 @@ def running_client(
 class LoadingClient:
     """The session in which a dump runs. Methods raise OperationError."""
 
-    def __init__(self, process: ClientProcess, refusals: Refusals, *, announces_roles: bool) -> None:
-        self._process, self._refusals, self._announces_roles = process, refusals, announces_roles
+    def __init__(self, process: ClientProcess, refusals: Refusals, session: DbaSession) -> None:
+        self._process, self._refusals = process, refusals
+        self._announces_roles, self._may_grant = preconditions.can_announce_roles(session), session.grants.may_grant
         self._table: TableRows | None = None  # the last one that the dump has defined
         self._stored = 0  # the rows that this session has put into it
         self._missing: set[tuple[str, str]] = set()
@@ -98,7 +101,9 @@ class LoadingClient:
 
     def commit_and_select(self, expressions: Sequence[str]) -> list[str]:
         """Commit, and return the values of some expressions."""
-        return self._process.ask(expressions, [b"COMMIT"])
+        values = self._process.ask(expressions, [b"COMMIT"])
+        self._process.check()
+        return values
 
     def finish(self) -> None:
         """Wait until the client has run all that was sent, and has ended."""
@@ -113,7 +118,8 @@ class LoadingClient:
             return
         sql, self._insert = self._insert, bytearray()
         self._commit_rows()
-        for found in process.take_errors():
+        if errors := process.take_errors():
+            found = errors[0]
             if table is None or table.name != (piece.database, piece.table) or not sql.startswith(_INSERTS):
                 raise process.failure_at(found)
             table.recover(bytes(sql), found.error, self._execute, partial(self._count_kept, table))
@@ -143,7 +149,7 @@ class LoadingClient:
             self._stored = 0
         if self._announces_roles:
             for role in preconditions.defining_roles(piece.text) - self._roles:
-                preconditions.announce_role(self._execute, role)
+                preconditions.announce_role(self._execute, role, may_grant=self._may_grant)
                 self._roles.add(role)
         with preconditions.before_events_expire(self._execute, piece.text):
             process.send(piece.text)
@@ -154,7 +160,8 @@ class LoadingClient:
 
     def _handle_error(self, piece: DumpPiece, sql: bytes, found: ClientError) -> None:
         kind, name = _subject(sql, piece.database)
-        if not kind or (kind == "TABLE" and piece.database in SYSTEM_SCHEMAS):
+        is_system_table = kind == "TABLE" and piece.database in SYSTEM_SCHEMAS
+        if not kind or is_system_table or not is_about_object(found.error.code):
             raise self._process.failure_at(found)
         if kind == "TRIGGER" and found.error.code == ER.BAD_FIELD_ERROR:
             delimiter = _delimiter(piece)
@@ -163,10 +170,14 @@ class LoadingClient:
                 errors = self._process.take_errors()
             if not errors:
                 return
-        if piece.kind is PieceKind.CREATE_TABLE:
-            self._missing.add((piece.database, piece.table))
+        remark = ""
+        if piece.kind is PieceKind.CREATE_TABLE and self._table is not None:
+            if kind == "TABLE" and self._table.create_stand_in(self._execute):
+                remark = ", so a table with only its columns has its rows"
+            else:
+                self._missing.add(self._table.name)
         label = f"{kind.lower()} {name or f'at line {found.line}'}"
-        self._refusals.add_object(label, sql, found.error)
+        self._refusals.add_object(label, sql, found.error, remark)
 
 
 def _delimiter(piece: DumpPiece) -> bytes:
