@@ -102,18 +102,16 @@ class TableRows:
         """MySQL computes a virtual column at each INSERT, but not when the column is added. So a table can have older
         rows for which it fails. Dropping and adding it in place touches no row.
         """
-        columns = _detachable_columns(self.definition)
-
-        def alter(changes: Iterator[str]) -> bytes:
-            return to_bytes(f"ALTER TABLE {quote_name(self.name[1])} {', '.join(changes)}")
-
+        alter, dropped = f"ALTER TABLE {quote_name(self.name[1])}", []
         with self._altering:
-            are_dropped = bool(columns) and attempt(run, alter(f"DROP {name}" for name in columns) + _IN_PLACE) is None
+            for name, clause in _detachable_columns(self.definition):
+                if attempt(run, to_bytes(f"{alter} DROP {name}") + _IN_PLACE):
+                    break
+                dropped.append((name, to_bytes(f"{alter} ADD {clause}")))
             yield
-            adding = alter(f"ADD {clause}" for clause in columns.values())
-            if are_dropped and attempt(run, adding + _IN_PLACE) and (error := attempt(run, adding)):
-                label = f"the virtual columns of {ObjectName.of_table(*self.name).label}"
-                self._refusals.add_object(label, adding, error)
+            for name, adding in reversed(dropped):
+                if attempt(run, adding + _IN_PLACE) and (error := attempt(run, adding)):
+                    self._refusals.add_object(f"column {name} of {ObjectName.of_table(*self.name)}", adding, error)
 
 
 def _plain_definitions(table: CreateTable) -> Iterator[str]:
@@ -133,15 +131,14 @@ def _plain_definitions(table: CreateTable) -> Iterator[str]:
     yield f"({', '.join(bare)}) ENGINE = InnoDB"
 
 
-def _detachable_columns(table: CreateTable) -> dict[str, str]:
-    """Return the last virtual columns that nothing else depends on: each quoted name, and the clause that adds it."""
+def _detachable_columns(table: CreateTable) -> Iterator[tuple[str, str]]:
+    """Yield the virtual columns that nothing stored depends on, last first: the quoted name, and the clause for ADD."""
     pairs = {pair for item in table.constraints if "key" in item for pair in pairwise(item)}
     if table.engine != "innodb" or pairs & _HIDDEN_COLUMN:
-        return {}
+        return
     start = table.words.index("(")
     items = split_list(table.words[start + 1 : group_end(table.words, start) - 1])
     needed = {word.lower() for item in (*table.constraints, table.partitioning) for word in item}
-    found: dict[str, str] = {}
     for place, column in reversed(list(enumerate(table.columns))):
         words = items[place]
         if not column.is_virtual:
@@ -152,8 +149,7 @@ def _detachable_columns(table: CreateTable) -> dict[str, str]:
             # Its line may end with that of an executable comment, which is no word.
             end = words[-1].end + (len(" */") if table.text.startswith(" */", words[-1].end) else 0)
             position = f"AFTER {table.columns[place - 1].quoted_name}" if place else "FIRST"
-            found[column.quoted_name] = f"{table.text[words[0].start : end]} {position}"
-    return dict(reversed(found.items()))
+            yield column.quoted_name, f"{table.text[words[0].start : end]} {position}"
 
 
 def _split_rows(sql: bytes, start: int) -> list[bytes]:
