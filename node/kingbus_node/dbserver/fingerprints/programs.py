@@ -19,6 +19,7 @@ from kingbus_node.dbserver.errors import ER_VIEW_INVALID, NAMES_ARE_GONE, UNUSAB
 from kingbus_node.dbserver.fingerprints.model import Fingerprint, Kind, ObjectName, Part, Scope, digests
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot, read_pages
 from kingbus_node.dbserver.fingerprints.tables import user_databases
+from kingbus_node.dbserver.object_errors import GONE, READ_ONLY_TRANSACTION, is_about_object, is_unreadable
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.dbserver.sql_words import (
     canonical_word,
@@ -34,7 +35,6 @@ _Found = Iterator[tuple[ObjectName, _Parts]]
 
 _SETTINGS: Final = "DEFINER, SQL_MODE, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
 _RETURNS: Final = re.compile(r"(?<=\)) RETURNS? [^\n]*\n")  # the server prints this line, and not always alike
-_GONE: Final = (1146, 1305, 1360, 1539)  # the errors for a view, routine, trigger and event that does not exist
 _BEYOND_UTF8MB3: Final = re.compile(r"[\U00010000-\U0010ffff]")
 _TEXT_COLUMNS: Final = {Kind.TRIGGER: "SQL Original Statement"}
 
@@ -51,10 +51,20 @@ def read_programs(snapshot: Snapshot, scope: Scope) -> Iterator[tuple[ObjectName
 
 
 def _unless_gone(snapshot: Snapshot, name: ObjectName, show: Callable[[Queries, ObjectName], _Parts]) -> _Parts | None:
+    def read(server: Queries) -> _Parts:
+        try:
+            return show(server, name)
+        except QueryError as error:
+            if error.code != READ_ONLY_TRANSACTION:
+                raise
+        # To show a view, the server opens the tables of the functions that it calls, as those would.
+        with snapshot.separate_session() as other:
+            return show(other, name)
+
     try:
-        return snapshot.wait(snapshot.start(lambda server: show(server, name)))
+        return snapshot.wait(snapshot.start(read))
     except QueryError as error:
-        if error.code in _GONE:  # such as an event that has run for the last time
+        if error.code in GONE:  # such as an event that has run for the last time
             return None
         raise QueryError(error.code, f"cannot read {name.label}: {error.text}") from error
 
@@ -124,12 +134,13 @@ def _parsed_view(server: Queries, name: ObjectName, query: str) -> _Parts:
     try:
         statement = _show_create(server, name)["Create View"] or ""
     except QueryError as error:
-        if error.code not in UNUSABLE_VIEW:
+        if error.code in GONE or not is_about_object(error.code):
             raise
-        return {Part.PARSED: "stale"}
+        return {Part.PARSED: "stale"} if error.code in UNUSABLE_VIEW else {}
     # No server can create a view of a table, column or function that is gone, so a copy has a stand-in for it.
     is_stale = any(code == str(ER_VIEW_INVALID) for _, code, _ in server.query("SHOW WARNINGS"))
     try:  # that warning is not reliable if the definer is missing or lacks privileges, so try with our own
+        server.query("SET SESSION TRANSACTION READ ONLY")  # a server may call a function while it prepares
         server.query(f"PREPARE kingbus_view FROM {quote(query)}")
         is_stale = False
     except (QueryError, Refused) as error:
@@ -177,7 +188,12 @@ def _settings(row: _Record) -> _Parts:
 
 def _text(server: Queries, name: ObjectName) -> _Parts:
     """Return the parts of a stored program that the server keeps as they were typed."""
-    row = _show_create(server, name)
+    try:
+        row = _show_create(server, name)
+    except QueryError as error:
+        if not is_unreadable(error.code):
+            raise
+        return {Part.BODY: ["unreadable", _listed_body(server, name)]}
     statement = row[_TEXT_COLUMNS.get(name.kind, f"Create {name.kind.title()}")] or ""
     if name.kind is Kind.FUNCTION:
         statement = _RETURNS.sub(" ", statement, count=1)
@@ -194,6 +210,15 @@ def _text(server: Queries, name: ObjectName) -> _Parts:
             rest = _after(words, *name.kind.split())[1:]
             end = group_end(rest, 0) if "(" in rest[:1] else 0
             return {Part.PARAMETERS: rest[:end], Part.BODY: rest[end:]}
+
+
+def _listed_body(server: Queries, name: ObjectName) -> str:
+    """Return the text that information_schema has of a stored program."""
+    kind = name.kind.upper() if name.kind in (Kind.TRIGGER, Kind.EVENT) else "ROUTINE"
+    body = "ACTION_STATEMENT" if name.kind is Kind.TRIGGER else f"{kind}_DEFINITION"
+    where = f"{kind}_SCHEMA = {quote(name.database)} AND {kind}_NAME = {quote(name.name)}"
+    of_type = f" AND ROUTINE_TYPE = {quote(name.kind.upper())}" if kind == "ROUTINE" else ""
+    return server.value(f"SELECT {body} FROM information_schema.{kind}S WHERE {where}{of_type}")
 
 
 def _after(words: Sequence[str], *keywords: str) -> Sequence[str]:
