@@ -19,6 +19,7 @@ from __future__ import annotations
 import json
 import re
 import secrets
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import MISSING, asdict, dataclass, fields
@@ -41,6 +42,7 @@ from kingbus_node.dbserver.fingerprints.stored import decode_fingerprints, encod
 PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
+_NEAR_RECORDS: Final = 5
 _MANIFESTS: Final = "backups"
 _PARTS: Final = "backup-parts"
 _FINGERPRINTS: Final = ".fingerprints"  # follows the id
@@ -272,9 +274,15 @@ class BackupStore:
         except (NoObjectError, ColdObjectError, ObjectError, KeyError, ValueError):
             return None
 
-    def verifications(self) -> list[VerificationRecord]:
-        """Return the readable records of ``backup verify``, oldest first."""
-        return [*filter(None, self._in_parallel(partial(self.verification, key) for key in self.verification_ids()))]
+    def verifications(self, near: Iterable[str] | None = None) -> list[VerificationRecord]:
+        """Return the readable records of ``backup verify``, oldest first. A record's name does not tell its backup, so
+        for the backups `near`, this reads the first records that follow each, and the newest.
+        """
+        ids = self.verification_ids()
+        if near is not None:
+            later = (ids[bisect_left(ids, backup_id) :] for backup_id in near)
+            ids = sorted({key for keys in later for key in (*keys[:_NEAR_RECORDS], *keys[-_NEAR_RECORDS:])})
+        return [*filter(None, self._in_parallel(partial(self.verification, key) for key in ids))]
 
     def delete_verification(self, record_id: str) -> None:
         self._bucket.remove(f"{_MANIFESTS}/{_VERIFICATION}{record_id}")

@@ -33,6 +33,7 @@ from kingbus_node.store.metadata import Part as Part
 from kingbus_node.store.state import LogState
 
 _METADATA_READ: Final = 16 << 10  # bytes; a large GTID set needs a second request
+_WHOLE_READ: Final = 17 << 20  # likewise for an object with a very large entry
 _CACHE_SIZE: Final = 128
 
 
@@ -120,12 +121,19 @@ class ArchiveCatalog:
 
     def entries(self, index: int) -> tuple[ObjectMetadata, bytes] | None:
         """Download the object that holds an entry, and return its metadata and its entries in segment format."""
-        obj = self.lookup(index)
-        if obj is None:
+        if (number := self._part_of(index)) < 0:
             return None
-        name = object_name(self.parts[self._part_of(index)].name, obj.first)
+        part, data = self.parts[number].name, b""
         try:
-            data = self.bucket.read(name, obj.length)
+            name = object_name(part, index)
+            if index in self._listings[number].cached_from(index)[:1] and name not in self._cache:
+                data = self.bucket.read(name, _WHOLE_READ)  # saves a request for the metadata alone
+                self._remember(name, data)
+            if (obj := self.lookup(index)) is None:
+                return None
+            name = object_name(part, obj.first)
+            if len(data) != obj.length:
+                data = self.bucket.read(name, obj.length)
             return obj, read_entries(data, obj, parse_layout(data, name), self.keys, name)
         except NoObjectError:
             self.clear_cache()
@@ -209,7 +217,10 @@ class ArchiveCatalog:
             if known is not None:
                 self._cache.move_to_end(name)
                 return known
-        data = self.bucket.read(name, _METADATA_READ)
+        return self._remember(name, self.bucket.read(name, _METADATA_READ))
+
+    def _remember(self, name: str, data: bytes) -> ObjectMetadata:
+        """Parse and cache the metadata of the object that begins with `data`."""
         layout = parse_layout(data[:HEAD_SIZE], name)
         if layout.metadata_end > len(data):
             data = self.bucket.read(name, layout.metadata_end)

@@ -8,17 +8,22 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import islice, takewhile
 from typing import Final
 
 from kingbus_node.archive.bucket import PAGE
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
+from kingbus_node.archive.listing import NO_END
 from kingbus_node.archive.timeline import oldest_file_object
 from kingbus_node.archive.verify import Range, Verification, replay
 from kingbus_node.store.entry import Json
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 
+_STRIDE: Final = 10 * PAGE  # objects that are only listed, between two that are read
+_NEAR_GAP: Final = 16  # objects that may have been uploaded and purged between a gap and its record
 _BREAK_KEYS: Final = (
     Metadata.reset_file,
     Metadata.accepted_purged,
@@ -29,21 +34,31 @@ _BREAK_KEYS: Final = (
 """The cluster metadata of which every break changes at least one."""
 
 
-def restorable_ranges(catalog: ArchiveCatalog) -> list[Range]:
-    """Return the ranges, oldest first. Raises BucketError, ObjectError."""
-    last_gap = end_state(catalog).metadata.archive_gap
+def restorable_ranges(
+    catalog: ArchiveCatalog, first: int = 1, last: int = NO_END, tick: Callable[[], None] = lambda: None
+) -> list[Range]:
+    """Return the ranges in the objects that hold the entries `first` to `last`, oldest first. `tick` is called between
+    requests. Raises BucketError, ObjectError.
+    """
+    stops = [last + 1, *_unnumbered_gaps(catalog, first, last)]
 
     def skip(obj: ObjectMetadata, is_open: bool) -> int:
-        # Objects are numbered without a hole where binlogs were purged before their upload. That is recorded later.
-        careful = LogState.from_json(obj.snapshot).metadata.archive_gap != last_gap
-        last = obj
-        while (following := _last_alike(catalog, last, is_open, 1 if careful else PAGE)) is not None:
-            last = following
-        return obj.last + 1 if last is obj else last.first
+        tick()
+        if obj.last >= last:
+            return NO_END
+        reached, stop = obj, min(index for index in stops if index > obj.first)
+        while (following := _last_alike(catalog, reached, is_open, stop)) is not None:
+            reached = following
+            tick()
+        return obj.last + 1 if reached is obj else reached.first
 
-    first, cold = oldest_file_object(catalog)
+    if (holder := catalog.readable(first)) is not None:
+        first = holder.first
+    elif first == 1:
+        oldest, cold = oldest_file_object(catalog)
+        first = oldest if cold and oldest else 1
     check = Verification(skip)
-    deque(check.run(catalog, first if cold and first else 1), maxlen=0)
+    deque(check.run(catalog, first), maxlen=0)
     return check.ranges
 
 
@@ -57,11 +72,35 @@ def end_state(catalog: ArchiveCatalog) -> LogState:
     return state
 
 
-def _last_alike(catalog: ArchiveCatalog, obj: ObjectMetadata, is_open: bool, count: int) -> ObjectMetadata | None:
-    """Return the last of the next `count` objects before which nothing is missing and no range begins or ends."""
-    if not (firsts := catalog.next_objects(obj, count)):
-        catalog.first_from(obj.first)  # lists the next page
-        firsts = catalog.next_objects(obj, count)
+def _unnumbered_gaps(catalog: ArchiveCatalog, first: int, last: int) -> Iterator[int]:
+    """Yield the entry after each gap that the objects' numbers do not show: binlogs were purged before their upload.
+
+    The leader records such a gap, and goes on at the oldest binlog that it has, which the state at the record names.
+    """
+
+    def has_other_record(state: LogState) -> bool:
+        return state.metadata.archive_gap != known
+
+    end, obj = end_state(catalog), catalog.readable(first)
+    known = None if obj is None else LogState.from_json(obj.snapshot).metadata.archive_gap
+    while has_other_record(end):
+        first = catalog.bisect(has_other_record, first, end.index)
+        obj = catalog.readable(first) if first <= end.index else None
+        state = end if obj is None else LogState.from_json(obj.snapshot)
+        known, index = state.metadata.archive_gap, state.first_index
+        for _ in range(_NEAR_GAP):
+            if (obj := catalog.readable(index)) is None:
+                yield index + 1
+                break
+            index = obj.first - 1
+        if index > last:
+            return
+
+
+def _last_alike(catalog: ArchiveCatalog, obj: ObjectMetadata, is_open: bool, stop: int) -> ObjectMetadata | None:
+    """Return a later object, before entry `stop`, up to which nothing is missing and no range begins or ends."""
+    later = takewhile(lambda first: first < stop, catalog.starts_after(obj.first))
+    firsts = [*islice(later, _STRIDE if is_open else PAGE)]
     wanted = _signature(obj, is_open)
 
     def alike(place: int) -> ObjectMetadata | None:
@@ -72,6 +111,8 @@ def _last_alike(catalog: ArchiveCatalog, obj: ObjectMetadata, is_open: bool, cou
 
     if firsts and (last := alike(len(firsts) - 1)) is not None:
         return last
+    if not firsts or alike(0) is None:
+        return None
     differs = bisect_left(range(len(firsts)), True, key=lambda place: alike(place) is None)
     return alike(differs - 1) if differs else None
 

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from functools import cached_property
 from typing import Final
 
 from kingbus_node.archive.arrival import find_arrival
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
-from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
+from kingbus_node.archive.bucket import PAGE, ColdObjectError, NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError
+from kingbus_node.archive.listing import NO_END
 from kingbus_node.archive.positions import file_position, has_anchor, has_position
-from kingbus_node.archive.ranges import restorable_ranges
+from kingbus_node.archive.ranges import end_state, restorable_ranges
 from kingbus_node.archive.timeline import file_start
 from kingbus_node.archive.verification_records import VerificationOutcome, VerificationRecord
 from kingbus_node.archive.verify import Range, format_time
@@ -61,32 +63,144 @@ class ListedBackup:
         return since, max(since, self.range.until.at / 1000)  # the source may have been idle since before the backup
 
 
-def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None) -> list[ListedBackup]:
-    """Return all backups, oldest first. `ranges` saves the search for them. Raises StoreError, OSError."""
-    store = BackupStore(catalog.bucket, catalog.keys)
-    if not (ids := store.ids()):
-        return []
-    parts, archives = store.stored_parts(), [part.name for part in catalog.parts]
-    ranges = restorable_ranges(catalog) if ranges is None else ranges
-    found, records = [], store.verifications()
-    for backup_id in ids:
+class BackupSurvey:
+    """Judges backups, and reads the archive only from the oldest of them on. Methods raise StoreError and OSError."""
+
+    def __init__(
+        self,
+        catalog: ArchiveCatalog,
+        ranges: Sequence[Range] | None = None,
+        target: LogState | None = None,
+        tick: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`ranges` saves the search for them. With a `target`, the archive is taken to end with the object that has
+        this state of the log. `tick` is called between requests.
+        """
+        self.store = BackupStore(catalog.bucket, catalog.keys)
+        self._catalog, self._target, self._tick = catalog, target, tick
+        self._archives = [part.name for part in catalog.parts]
+        self._ranges = ranges or []
+        self._first = NO_END if ranges is None else 1  # the entry from which `_ranges` are known
+
+    def judge(self, backup: Backup) -> ListedBackup:
+        """Return the state of a backup without its verifications, after a quick check of its parts."""
+        self._tick()
+        self._extend_ranges(backup)
+        listed = _with_proof(self._catalog, roll_forward(backup, self._ranges, self._archives))
+        return listed if listed.state is BackupState.OTHER_ARCHIVE else self.with_parts(listed, quick=True)
+
+    def with_parts(self, listed: ListedBackup, *, quick: bool = False) -> ListedBackup:
+        """Return `listed`, as damaged if the bucket lacks some of its parts."""
+        backup = listed.backup
+        if backup is None or not (missing := self.store.missing_parts(backup, self._tick, quick=quick)):
+            return listed
+        problem = f"the bucket has only {backup.objects - missing} of its {backup.objects} parts"
+        if quick and backup.objects > 2 * PAGE:
+            problem = f"the bucket lacks at least {missing} of its {backup.objects} parts"
+        return ListedBackup(backup.id, backup, BackupState.DAMAGED, problem)
+
+    @cached_property
+    def _end(self) -> LogState:
+        return end_state(self._catalog)
+
+    @cached_property
+    def _last(self) -> int:
+        """The last entry that matters."""
+        target, end = self._target, self._end.index
+        if target is None or target.index >= end:
+            return end
+        if not (imported := target.unlogged):
+            return target.index
+        # An import is recorded a little after it has happened.
+        return min(
+            end, self._catalog.bisect(lambda state: _includes(state, imported), target.index, end, near_low=True)
+        )
+
+    def _extend_ranges(self, backup: Backup) -> None:
+        """Make the known ranges reach back to a backup, unless a break is known to separate it from the target."""
+        if self._first == 1:
+            return
+        if self._ranges:
+            since, until = self._ranges[0]
+            is_proven_here = not backup.ahead_from or backup.ahead_from > since.state.index
+            if is_proven_here and self._has(backup, since.state):
+                return
+            if self._target is not None and _is_cut_off(backup, until.state, self._target):
+                return
+        if (first := self._file_start(backup)) < self._first:
+            # Doubling the distance keeps the cost linear if one backup after the other is refused.
+            doubled = max(1, 2 * self._first - self._last)
+            self._first = doubled if doubled < first and self._catalog.readable(doubled) else first
+            self._ranges = restorable_ranges(self._catalog, self._first, self._last, self._tick)
+
+    def _file_start(self, backup: Backup) -> int:
+        """Return the first entry of the binlog file in which the log reaches a backup, or an earlier entry."""
+        catalog, last = self._catalog, self._last
+        if backup.ahead_from and backup.archive in self._archives:  # `_other_transactions` searches from there
+            last = min(last, backup.ahead_from)
+        catalog.readable(last)  # it is often the one, and a bisection begins with the objects that were read
+        later = catalog.bisect(lambda state: not self._has(backup, state), 1, last)
+        if (obj := catalog.readable(later - 1)) is not None:
+            file = LogState.from_json(obj.snapshot).file
+            if catalog.readable(start := obj.first if file is None else file.start_index) is not None:
+                return start
+        # It may be usable up to the unreadable object, which is of no use for a target after that.
+        return 1 if self._target is None else max(1, later - 1)
+
+    def _has(self, backup: Backup, state: LogState) -> bool:
+        """Return whether a backup needs nothing of the log before `state`."""
+        history = backup.history
+        if backup.archive not in self._archives:
+            end = self._target or self._end
+            if not _is_portable(backup) or end.flavor is not backup.flavor or not _includes(end, backup.at_most):
+                return True
+            history = end.metadata.reset_file
+        if state.flavor is not backup.flavor or state.metadata.reset_file != history:
+            return state.metadata.reset_file <= history
+        if not _has_imports(backup.at_least, state):
+            return False
+        if backup.anchor is not None:
+            return (position := file_position(state)) is None or backup.anchor.position.reaches(position)
+        return _has_reached(backup.at_least, state, state)
+
+
+def _is_cut_off(backup: Backup, end: LogState, target: LogState) -> bool:
+    """Return whether a backup is in or before a range whose `end` is short of the `target`."""
+    if end.flavor is not backup.flavor or end.metadata.reset_file != target.metadata.reset_file:
+        return False
+    if backup.anchor is not None and (position := file_position(target)) is not None:
+        return has_position(end, backup.anchor.position) and not has_position(end, position)
+    return _includes(end, backup.at_most) and not _includes(end, target.executed)
+
+
+def _is_portable(backup: Backup) -> bool:
+    """Return whether a backup may fit another archive than its own. Only MySQL's GTIDs are unique in the world."""
+    return backup.flavor is Flavor.MYSQL and bool(backup.at_least) and not backup.position
+
+
+def list_backups(
+    catalog: ArchiveCatalog,
+    ranges: Sequence[Range] | None = None,
+    ids: Sequence[str] | None = None,
+) -> list[ListedBackup]:
+    """Return all backups, oldest first, or those with the ascending `ids`, with only their likeliest verifications.
+    `ranges` saves the search for them. Raises StoreError, OSError.
+    """
+    survey, found = BackupSurvey(catalog, ranges), []
+    for backup_id in survey.store.ids() if ids is None else ids:
         try:
-            backup = store.get(backup_id)
+            backup = survey.store.get(backup_id)
         except NoObjectError:
             continue  # pruned meanwhile
         except (ObjectError, ColdObjectError) as error:
             found.append(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error)))
             continue
-        listed = _with_proof(catalog, roll_forward(backup, ranges, archives))
-        stored = parts[backup_id].number if backup_id in parts else 0
-        if stored < backup.objects and listed.state is not BackupState.OTHER_ARCHIVE:
-            problem = f"the bucket has only {stored} of its {backup.objects} parts"
-            listed = ListedBackup(backup_id, backup, BackupState.DAMAGED, problem)
-        found.append(_with_verifications(listed, records))
-    return found
+        found.append(survey.judge(backup))
+    records = survey.store.verifications(near=ids) if found else []
+    return [item if item.backup is None else with_verifications(item, records) for item in found]
 
 
-def _with_verifications(listed: ListedBackup, records: Sequence[VerificationRecord]) -> ListedBackup:
+def with_verifications(listed: ListedBackup, records: Sequence[VerificationRecord]) -> ListedBackup:
     listed = replace(listed, verifications=[item for item in records if listed.id in (item.backup, item.compared_with)])
     last = next((item for item in reversed(records) if item.backup == listed.id), None)
     if listed.state is BackupState.USABLE and last is not None and last.outcome is VerificationOutcome.UNLOADABLE:
@@ -185,8 +299,8 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
     candidates = [item for item in ranges if item.until.state.flavor is backup.flavor]
     if is_own := backup.archive in archives:
         candidates = [item for item in candidates if item.since.state.metadata.reset_file == backup.history]
-    elif backup.flavor is not Flavor.MYSQL or not least or backup.position:
-        candidates = []  # only MySQL's GTIDs are unique in the world
+    elif not _is_portable(backup):
+        candidates = []
     if is_own and backup.anchor is not None:
         return _roll_from(backup.anchor.position, backup, candidates, ranges)
     for item in reversed(candidates):

@@ -31,6 +31,7 @@ from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import load_users
 from kingbus_node.store.errors import StoreError
+from kingbus_node.store.reader import FileFinder
 from kingbus_node.util.addresses import listen
 from kingbus_node.util.children import ChildProcess
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
@@ -76,6 +77,7 @@ class Supervisor:
         self._port = options.port
         self._backend: Backend
         self._storage: Storage
+        self._finder: FileFinder | None
         self._listener: socket.socket
         self._workers: list[ChildProcess] = []  # by slot
         self._ready: dict[int, ControlSocket] = {}  # by slot; changed with the lock of `connections`
@@ -85,12 +87,12 @@ class Supervisor:
         self._wake_fds: tuple[int, ...] = ()
         self._wake_lock = threading.Lock()
 
-    def start(self, backend: Backend, storage: Storage) -> None:
-        """Validate the settings, listen, and start the workers.
+    def start(self, backend: Backend, storage: Storage, finder: FileFinder | None = None) -> None:
+        """Validate the settings, listen, and start the workers. A `ServeOptions.finite` log needs a `finder`.
 
         Raises UsersError, TlsError or OSError if the settings are unusable, and then leaves nothing running.
         """
-        options, self._backend, self._storage = self._options, backend, storage
+        options, self._backend, self._storage, self._finder = self._options, backend, storage, finder
         ensure_keys(options.keys_dir, certificate=options.tls_certificate is None)
         if not load_users(options.users_file)[0]:
             logger.warning("no client can log in: serve.users_file %s has no users", options.users_file)
@@ -151,7 +153,13 @@ class Supervisor:
     # -- `Parent`
 
     def child_ready(self, child: ChildProcess, control: ControlSocket) -> None:
-        services = {ConnectionTable: self.connections, Dispatcher: self, Backend: self._backend, Storage: self._storage}
+        services = {
+            ConnectionTable: self.connections,
+            Dispatcher: self,
+            Backend: self._backend,
+            Storage: self._storage,
+            FileFinder: self._finder,
+        }
         control.serve(services, (StoreError, ConsensusError, OSError, UnavailableError), (ConnectionTable, Dispatcher))
         with self.connections.lock:
             self._ready[self._workers.index(child)] = control

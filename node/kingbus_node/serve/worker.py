@@ -42,8 +42,9 @@ from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.serve.sql.view import ConnectedReplica, KillOutcome, Process, PurgeOutcome
 from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import Users
+from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
-from kingbus_node.store.reader import LogReader
+from kingbus_node.store.reader import FileFinder, LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket, NoReplyError
@@ -108,7 +109,7 @@ class Worker:
         self._progress = ProgressTable(settings.progress_fd)
         self._progress_slots: dict[int, int] = {}  # by connection
         fetcher = None if options.archive_cache is None else _ArchiveFetcher(options.archive_cache, core)
-        self._reader = LogReader(options.log_dir, on_corruption=self._repair, remote=fetcher)
+        self._reader = LogReader(options.log_dir, self._repair, fetcher, fetcher if options.finite else None)
         self._view = LogView(self._reader, options, port=settings.port, started=settings.started)
         self._dump_settings = _dump_settings(options)
         self._read_lease = options.read_lease
@@ -426,7 +427,9 @@ def _report_of(dump: Dump, gtid_sent: str = "") -> ReplicaReport:
 
 
 class _ArchiveFetcher:
-    """Asks the core process to download archived binlogs for this worker's log reader. A `RemoteSegments`."""
+    """Asks the core process to download archived binlogs for this worker's log reader. A `RemoteSegments`, and
+    in a restore a `FileFinder`.
+    """
 
     def __init__(self, directory: Path, core: ControlSocket) -> None:
         self.directory = directory
@@ -435,6 +438,12 @@ class _ArchiveFetcher:
     def fetch(self, index: int) -> None:
         try:
             self._core.call(_FETCH_SECONDS, Storage.fetch, index, _FETCH_SECONDS)
+        except CallError as exc:
+            raise RetryLaterError(str(exc)) from exc
+
+    def find_file(self, wanted: int | str, /) -> FileInfo | None:
+        try:
+            return self._core.call(_FETCH_SECONDS, FileFinder.find_file, wanted)
         except CallError as exc:
             raise RetryLaterError(str(exc)) from exc
 

@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -37,6 +38,7 @@ from kingbus_node.store.errors import (
 from kingbus_node.store.index import Records
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.retry import CorruptionHandler, no_repair, retry_after_repair
+from kingbus_node.store.segment import list_segments
 from kingbus_node.store.segments import RemoteSegments, Segment, Segments, apply_stored
 from kingbus_node.store.state import LogState
 from kingbus_node.store.tail import Tail
@@ -48,15 +50,27 @@ _RECORD_BATCH = 4096
 _SKIP_SECONDS = 10.0  # how long a search keeps skipping unreadable archived segments, after its first tries
 
 
+class FileFinder(Protocol):
+    """The source files of a log whose catalogue lists only the newest, as a restore's does."""
+
+    def find_file(self, wanted: int | str, /) -> FileInfo | None:
+        """Return a file other than the current one, by its id or name. Raises RetryLaterError."""
+
+
 class LogReader:
     """A thread-safe reader of the log. Returned values do not change afterwards."""
 
     def __init__(
-        self, directory: Path, on_corruption: CorruptionHandler = no_repair, remote: RemoteSegments | None = None
+        self,
+        directory: Path,
+        on_corruption: CorruptionHandler = no_repair,
+        remote: RemoteSegments | None = None,
+        finder: FileFinder | None = None,
     ) -> None:
         """Open the log in `directory` for reading. `Log.open` must have opened it at least once."""
         self.on_corruption = on_corruption
         self._directory = directory
+        self._finder = finder
         self._watermark = Watermark.open(directory)
         self._segments = Segments(directory, lambda: self.visible_index, lambda: self._watermark.generation, remote)
         self._lock = threading.Lock()
@@ -138,6 +152,9 @@ class LogReader:
     def file_by_name(self, name: str) -> FileInfo | None:
         """Return the retained source file that replicas know as `name`, or None."""
         state = self.state()
+        if self._finder is not None and state.file is not None and name != state.file.name:
+            named = self._finder.find_file(name)
+            return named if named is not None and state.oldest_file <= named.id < state.file_id else None
         guess = _guess_file_id(state, name)
         if state.oldest_file <= guess <= state.file_id and (found := self._file(state, guess)).name == name:
             return found
@@ -252,7 +269,7 @@ class LogReader:
         found: Segment | None = None
         deadline = deadline or time.monotonic() + _SKIP_SECONDS
         while first <= last:
-            middle = (first + last) // 2
+            middle = self._midpoint(first, last)
             try:
                 segment = self._segments.find(middle)
             except RetryLaterError:  # a corrupt or cold object stops only the readers that need it
@@ -267,6 +284,14 @@ class LogReader:
             else:
                 last = segment.first_index - 1
         return found
+
+    def _midpoint(self, first: int, last: int) -> int:
+        """Return the entry that a search tries next. Archived segments that need no download come first."""
+        remote, fetched = self._segments.remote, []
+        if remote is not None and first < self.first_local_index:
+            with suppress(FileNotFoundError):
+                fetched = [index for index in list_segments(remote.directory) if first <= index <= last]
+        return fetched[len(fetched) // 2] if fetched else (first + last) // 2
 
     # Entries
 
@@ -369,7 +394,9 @@ class LogReader:
         if current is None:
             return
         following = max(first, state.oldest_file)
-        if following < current.id:
+        if self._finder is not None:
+            yield from map(self._from_catalogue, range(following, current.id))
+        elif following < current.id:
             try:
                 for info in CatalogueReader(self._directory).range(following, current.id - 1):
                     yield info
@@ -385,6 +412,8 @@ class LogReader:
         try:
             return CatalogueReader(self._directory).get(file_id)
         except KeyError:
+            if self._finder is not None and (found := self._finder.find_file(file_id)) is not None:
+                return found
             raise RetryLaterError(
                 f"this node has not loaded binlog id {file_id} from the archive's file list yet"
             ) from None

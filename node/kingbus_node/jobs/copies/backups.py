@@ -2,25 +2,37 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
-from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
+from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import KeysError, ObjectError
-from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
+from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup, with_verifications
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import version_number
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.jobs.copies.accounts import check_series
 from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.store.state import LogState
 
 _SHOWN: Final = 3
+_LATER: Final = 3  # backups after the time of a target that are tried first: a replica may lag, or a source be idle
 _SLICE: Final = 1 << 20  # bytes. Several stages of a load each keep a copy of a chunk
 _Start = TypeVar("_Start")
 _Part = TypeVar("_Part")
+
+
+class BackupGoal(NamedTuple):
+    """The point of the archive to which a backup is to be rolled forward."""
+
+    state: LogState
+    time: float | None  # Unix seconds; None at the archive's end
+    check: Callable[[Backup], None]  # raises OperationError if the manifest alone rules a backup out
 
 
 def choose_backup(
@@ -29,23 +41,39 @@ def choose_backup(
     wanted: str | None,
     find_start: Callable[[ListedBackup, Backup], _Start],
     if_none: str,
+    goal: BackupGoal | None = None,
 ) -> tuple[SqlDump, _Start]:
     """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no OperationError, and
     that function's result. Raises OperationError, with the message `if_none` if no backup fits, and StoreError.
     """
-    problems = []
-    # One that has failed its verification is the last resort.
-    newest_first = list_backups(catalog)[::-1]
-    for item in sorted(newest_first, key=lambda item: item.state is BackupState.UNLOADABLE):
-        if wanted in (None, item.id):
-            try:
-                backup = _loadable(item)
-                check_series(session, f"backup {item.id}", version_number(backup.server_version), Reason.BACKUP)
-                return as_dump(BackupStore(catalog.bucket, catalog.keys), backup), find_start(item, backup)
-            except OperationError as error:
-                if wanted is not None:
-                    raise
-                problems.append(str(error))
+    survey = BackupSurvey(catalog, target=None if goal is None else goal.state, tick=session.tick)
+    problems, last_resort = [], None
+    for backup_id in _likeliest_first(survey.store.ids(), goal) if wanted is None else [wanted]:
+        session.tick()
+        try:
+            backup = _loadable(survey.store, backup_id)
+            check_series(session, f"backup {backup_id}", version_number(backup.server_version), Reason.BACKUP)
+            if goal is not None:
+                goal.check(backup)
+            item = survey.judge(backup)
+            chosen = as_dump(survey.store, backup), find_start(item, backup)
+            # The load would notice a missing part too, but hours later.
+            if not session.observer.dry_run and (item := survey.with_parts(item)).state is BackupState.DAMAGED:
+                raise unusable(item)
+        except NoObjectError:
+            continue  # pruned meanwhile
+        except OperationError as error:
+            if wanted is not None or error.reason is Reason.INTERRUPTED:
+                raise
+            problems.append(str(error))
+            continue
+        if wanted is None:
+            item = with_verifications(item, survey.store.verifications(near=[backup_id]))
+        if item.state is not BackupState.UNLOADABLE:
+            return chosen
+        last_resort = last_resort or chosen
+    if last_resort is not None:
+        return last_resort
     if wanted is not None:
         raise OperationError(f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP)
     raise OperationError(if_none + "".join(f"\n  {problem}" for problem in problems[:_SHOWN]), Reason.BACKUP)
@@ -55,10 +83,17 @@ def unusable(item: ListedBackup) -> OperationError:
     return OperationError(f"backup {item.id} cannot be used: {item.problem}", Reason.BACKUP)
 
 
-def _loadable(item: ListedBackup) -> Backup:
-    backup, name = item.backup, f"backup {item.id}"
-    if backup is None:
-        raise unusable(item)
+def _likeliest_first(ids: list[str], goal: BackupGoal | None) -> list[str]:
+    """Order ids from the newest to the oldest, but those that were taken well after the `goal` last."""
+    end = len(ids) if goal is None or goal.time is None else bisect_left(ids, new_backup_id(goal.time)) + _LATER
+    return [*reversed(ids[:end]), *reversed(ids[end:])]
+
+
+def _loadable(store: BackupStore, backup_id: str) -> Backup:
+    try:
+        backup, name = store.get(backup_id), f"backup {backup_id}"
+    except (ObjectError, ColdObjectError) as error:
+        raise unusable(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error))) from error
     if backup.kind is not BackupKind.DUMP:
         raise OperationError(
             f"{name} is not an SQL dump. Write it out with `kingbus backup fetch`, start a server on it with its own "

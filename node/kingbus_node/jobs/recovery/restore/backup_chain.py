@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from kingbus_node.archive.backups import Backup, BackupKind
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, covers, list_backups, position_of
 from kingbus_node.archive.verify import Range
@@ -18,6 +18,7 @@ from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.util.waiting import polling
 
 _TO_TRY: Final = (BackupState.USABLE, BackupState.UNLOADABLE)  # only another verification clears the second
+_ENOUGH: Final = 3  # the backup of a replica that lags may be behind the previous one
 _POLL_INTERVAL: Final = 1.0
 
 
@@ -38,23 +39,36 @@ class _Candidate(NamedTuple):
     binlogs: Range
     listed: ListedBackup
 
+    @property
+    def end(self) -> int:
+        """The last entry of its binlogs."""
+        return self.binlogs.until.state.index
 
-def await_backups(catalog: ArchiveCatalog, patience: float, wait: Callable[[float], None]) -> list[ListedBackup]:
-    """List the backups, once the archive has reached the newest, or that is `patience` seconds old. `wait` takes
-    seconds. Raises StoreError.
+
+def await_backups(
+    catalog: ArchiveCatalog, patience: float, wait: Callable[[float], None], wanted: str | None = None
+) -> list[ListedBackup]:
+    """List the backups among which `choose_chain` finds its two, once the archive has reached the newest, or that is
+    `patience` seconds old. `wait` takes seconds. Raises StoreError.
     """
-
-    def pause(seconds: float) -> None:
-        wait(seconds)
-        catalog.clear_cache()
-
     listed: list[ListedBackup] = []
-    for _ in polling(patience, _POLL_INTERVAL, pause):
-        listed = list_backups(catalog)
+    for _ in polling(patience, _POLL_INTERVAL, wait):
+        listed = _list_enough(catalog, wanted)
         newest = listed[-1].backup if listed and listed[-1].state is BackupState.AHEAD else None
         if newest is None or time.time() > newest.finished + patience:
             break
     return listed
+
+
+def _list_enough(catalog: ArchiveCatalog, wanted: str | None) -> list[ListedBackup]:
+    """List the newest backups, or those from `wanted` on, until there are `_ENOUGH` dumps with fingerprints."""
+    ids, count = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if key >= (wanted or "")], _ENOUGH
+    while True:
+        listed = list_backups(catalog, ids=ids[-count:] if wanted is None else ids[:count])
+        dumps = [item for item in listed if item.state in _TO_TRY and item.backup and item.backup.has_fingerprints]
+        if len(dumps) >= _ENOUGH or count >= len(ids):
+            return listed
+        count *= 2
 
 
 def choose_chain(
@@ -83,7 +97,7 @@ def choose_chain(
         alone = last = (with_fingerprints or dumps)[-1]
     else:
         (alone,) = firsts
-        later = (dump for dump in with_fingerprints if dump.backup.id > wanted and dump.binlogs is alone.binlogs)
+        later = (dump for dump in with_fingerprints if dump.backup.id > wanted and dump.end == alone.end)
         last = next(later, alone)
     restore = restore_to(last)
     # A replica that commits in another order than the log can have GTIDs that no position of the log has.

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 
 from kingbus_node.archive.backups import Backup, is_backup_id
+from kingbus_node.archive.positions import has_position
 from kingbus_node.archive.usable_backups import ListedBackup, covers
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.copies.accounts import check_series
-from kingbus_node.jobs.copies.backups import choose_backup, unusable
+from kingbus_node.jobs.copies.backups import BackupGoal, choose_backup, unusable
 from kingbus_node.jobs.copies.dump_file import DumpFile
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.recovery.restore.served_log import Restore
@@ -48,27 +51,44 @@ def choose_dump(
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
         if item.range is None:
             raise unusable(item)
-        if backup.anchor is None and restore.state.metadata.by_position:
-            raise OperationError(
-                f"backup {item.id} has only GTIDs, and the source had none at the target", Reason.BACKUP
-            )
-        if item.range[0].state.metadata.reset_file < restore.state.metadata.reset_file:
-            raise OperationError(
-                f"backup {item.id} is from before a reset of the log, and the target is after it. A time that both "
-                "histories have means the later one: for the earlier, give a GTID or a position",
-                Reason.BACKUP,
-            )
         if not covers(item, restore.state):
-            raise OperationError(
-                f"backup {item.id} is newer than the target, or the binlogs between them have a break", Reason.BACKUP
-            )
+            raise _does_not_lead_there(backup)
         gtids = with_abandoned(backup.at_most, restore.state)
         return _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
 
     if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
     if not restore.state.metadata.by_position:
         if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
-    return choose_backup(restore.catalog, session, wanted, find_start, if_none)
+    time = None if restore.end is None else max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
+    goal = BackupGoal(restore.state, time, partial(_check_manifest, restore))
+    return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal)
+
+
+def _check_manifest(restore: Restore, backup: Backup) -> None:
+    """Refuse a backup that cannot lead to the target, whatever binlogs the archive has."""
+    state = restore.state
+    if backup.anchor is None and state.metadata.by_position:
+        raise OperationError(f"backup {backup.id} has only GTIDs, and the source had none at the target", Reason.BACKUP)
+    if backup.flavor is not state.flavor or all(part.name != backup.archive for part in restore.catalog.parts):
+        return
+    if backup.history < state.metadata.reset_file:
+        raise OperationError(
+            f"backup {backup.id} is from before a reset of the log, and the target is after it. A time that both "
+            "histories have means the later one: for the earlier, give a GTID or a position",
+            Reason.BACKUP,
+        )
+    if restore.end is not None and (
+        backup.history > state.metadata.reset_file
+        or compare(backup.at_most, state).errant()
+        or (backup.anchor is not None and not has_position(state, backup.anchor.position))
+    ):
+        raise _does_not_lead_there(backup)
+
+
+def _does_not_lead_there(backup: Backup) -> OperationError:
+    return OperationError(
+        f"backup {backup.id} is newer than the target, or the binlogs between them have a break", Reason.BACKUP
+    )
 
 
 def _check_contents(session: DbaSession, file: DumpFile, *, accept_partial: bool) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import takewhile
 from typing import Final
 
@@ -19,6 +20,7 @@ from kingbus_node.store.errors import RetryLaterError
 
 _LOOK_BACK: Final = 4 << 30
 """Bytes of binlogs before the backup that are searched for the status of an event, which a replica's dump lacks."""
+_LOOK_BACK_FILES: Final = 300  # and the most files: RDS begins one every five minutes, however idle it is
 
 
 def read_events(session: DbaSession) -> list[tuple[str, str, bool | None]]:
@@ -82,8 +84,12 @@ def _states_at_target(
         earlier: dict[EventKey, bool | None] = {}
         if None in before.values():
             size, oldest = 0, first
-            for file in reversed([*takewhile(lambda file: file.id < first.id, reader.files())]):
-                if (size := size + file.size) <= _LOOK_BACK:
+            with suppress(RetryLaterError):
+                for file in map(reader.file, range(first.id - 1, restore.state.oldest_file - 1, -1)[:_LOOK_BACK_FILES]):
+                    tick()
+                    if (size := size + file.size) > _LOOK_BACK:
+                        break
+                    reader.segment_start(file.start_index)  # fails if the file's start is lost
                     oldest = file
             try:
                 earlier = event_states(takewhile(is_in_backup, schema_changes(reader, oldest.start_index, tick)))

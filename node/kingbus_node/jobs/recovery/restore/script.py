@@ -30,6 +30,7 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 _RETRIES: Final = 60  # one a second, before the server gives up connecting
+_CHECKED_FILES: Final = 500  # a server that needs older binlogs learns of a gap in those only during its replay
 _WIDTH: Final = 116
 
 # Without a locale the client chooses latin1, which CONCAT_WS cannot mix with the server's utf8mb3 variables.
@@ -183,6 +184,7 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
     """Return the SQL script that replays the restore on a server, up to the target. `own_id` is the server id with
     which the restore is served. Call this before `restore` starts serving. Raises StoreError.
     """
+    restore.list_files(restore.state.file_id - _CHECKED_FILES)
     state, end = restore.state, restore.state.executed
     assert end is not None
     if state.metadata.by_position:

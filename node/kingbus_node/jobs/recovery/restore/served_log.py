@@ -1,5 +1,7 @@
 """Point-in-time recovery: serves archived binlogs without a cluster, fetching them on demand to limit disk use. The
 served log itself ends at the target, so a server cannot pass it, even if it restarts or resumes replication.
+
+Its catalogue lists only the newest binlog files, and those that a replay needs. Others are looked up on demand.
 """
 
 from __future__ import annotations
@@ -9,8 +11,7 @@ import os
 import secrets
 import shutil
 import threading
-from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,6 +20,7 @@ from typing import Final, NamedTuple
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
+from kingbus_node.archive.file_index import FileIndex, state_before_files
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.archive.positions import has_position
 from kingbus_node.archive.verify import arrival_time, format_time, replay
@@ -34,15 +36,17 @@ from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import NoSource, Supervisor
 from kingbus_node.source.gtid_gaps import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
-from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
+from kingbus_node.store.entry import Entry, Json, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, PurgedError, RestoreError, RetryLaterError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import LogState
+from kingbus_node.store.segments import Segment
+from kingbus_node.store.state import CurrentFile, LogState
 from kingbus_node.store.stored_events import strip_framing
 from kingbus_node.util.addresses import Address
 
+_LISTED_FILES: Final = 8  # before it is known where the replay starts; each may cost a request
 _MAX_LAG: Final = 10_000
 """The delay in milliseconds between an event and its arrival, above which `describe_end` reports both times."""
 
@@ -59,6 +63,39 @@ class ListenerAccount(NamedTuple):
     users_file: Path
 
 
+class _Downloads:
+    """The `RemoteSegments` of one reader. It reads ahead only once the reader has gone from one object to the next."""
+
+    def __init__(self, cache: ArchiveCache) -> None:
+        self.directory, self._cache = cache.directory, cache
+        self._next, self._is_sequential = 0, False
+
+    def fetch(self, index: int) -> None:
+        self._is_sequential |= index == self._next
+        self._cache.fetch(index, read_ahead=self._is_sequential)
+        if (obj := self._cache.catalog.readable(index)) is not None:
+            self._next = obj.last + 1
+
+
+class _ArchiveReader(LogReader):
+    """A reader that searches the archive by the metadata of its objects, and downloads only the one that it finds."""
+
+    def __init__(self, directory: Path, cache: ArchiveCache, files: FileIndex) -> None:
+        super().__init__(directory, remote=_Downloads(cache), finder=files)
+        self._catalog = cache.catalog
+
+    def _last_segment_where(
+        self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2, deadline: float = 0.0
+    ) -> Segment | None:
+        def is_later(state: LogState) -> bool:
+            return state.executed is not None and not accepts(state.executed)
+
+        if last < self.first_local_index:
+            last = self._catalog.bisect(is_later, first, last) - 1
+            first = max(first, last)
+        return super()._last_segment_where(accepts, first, last, tries, deadline)
+
+
 class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
@@ -67,6 +104,7 @@ class Restore:
         `cache` limits the bytes of downloaded objects. Raises RestoreError, StoreError or OSError.
         """
         self.catalog = catalog
+        self.target = target
         self._directory = directory
         shutil.rmtree(directory, ignore_errors=True)
         (directory / "log").mkdir(parents=True)
@@ -87,6 +125,7 @@ class Restore:
             raise
         self.state: LogState = self._log.state  # the state at the end of the served log
         self.last = self._last_data_index()  # the index of the last entry with binlog events
+        self._files = FileIndex(catalog, min(self.last, newest.last))
 
     def serve(self, options: ServeOptions) -> Supervisor:
         """Start serving, with the address and users in `options`."""
@@ -94,7 +133,7 @@ class Restore:
             options, log_dir=self._log.directory, archive_cache=self._cache.directory, read_lease=None, finite=True
         )
         self._supervisor = Supervisor(options)
-        self._supervisor.start(NoSource(), self)
+        self._supervisor.start(NoSource(), self, self._files)
         return self._supervisor
 
     def describe_end(self) -> str:
@@ -111,7 +150,16 @@ class Restore:
 
     def open_reader(self) -> contextlib.closing[LogReader]:
         """Return a reader of the served log, which fetches from the archive as it goes."""
-        return contextlib.closing(LogReader(self._log.directory, remote=self._cache))
+        return contextlib.closing(_ArchiveReader(self._log.directory, self._cache, self._files))
+
+    def list_files(self, oldest: int, tick: Callable[[], None] = lambda: None) -> bool:
+        """List the binlog files back to the id `oldest`, with a request and a `tick` for each. If the start of one is
+        unreadable, serve only later ones, and return False. Call this before `serve`. Raises StoreError.
+        """
+        if not self._list_files(self._log, max(oldest, self.state.oldest_file), tick):
+            self._start_at_listed(self._log)
+            self.state = self._log.state
+        return self.state.oldest_file <= oldest
 
     def events_from(self, index: int, tick: Callable[[], None], offset: int = 0) -> Iterator[bytes]:
         """Yield the log's events from an entry's `offset` to the target, in chunks. Raises StoreError."""
@@ -129,26 +177,34 @@ class Restore:
         file whose GTID_LIST omits it. Raises StoreError.
         """
 
-        def without(last: MariadbGtid, file: FileInfo) -> MariadbState | None:
+        def without(last: MariadbGtid, file: FileInfo | CurrentFile) -> MariadbState | None:
             try:
                 listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self.last + 1))))
                 if listed is None or listed.newest(last.domain):
                     return None
-                before = MariadbState.expect(reader.executed_at_file_start(file.id))
+                before = MariadbState.expect(reader.state_after(file.start_index - 1).executed)
             except RetryLaterError as error:
-                if not _is_unreadable(error):
+                if not is_unreadable(error):
                     raise
                 return None
             return before if before.newest(last.domain) == last else None
 
-        with self.open_reader() as reader:
-            files = [*reader.files()]
-            for last in MariadbState.expect(self.state.executed).position().values():
-                if newest := without(last, files[-1]):
-                    first = bisect_left(files, True, key=lambda file: bool(without(last, file)))
-                    yield last, without(last, files[first]) or newest
+        def is_after(last: MariadbGtid, state: LogState) -> bool:
+            if state.file is None or state.file.id < end.oldest_file:
+                return False
+            return MariadbState.expect(state.executed).has(last) and bool(without(last, state.file))
 
-    def domain_starts(self) -> Iterator[tuple[int, MariadbState]]:
+        end = self.state
+        with self.open_reader() as reader:
+            for last in MariadbState.expect(end.executed).position().values():
+                if end.file is not None and (newest := without(last, end.file)):
+                    later = self.catalog.bisect(partial(is_after, last), end.first_index, end.file.start_index)
+                    near = filter(None, map(self.catalog.readable, (later - 1, later)))
+                    files = [file for obj in near for file in (LogState.from_json(obj.snapshot).file, *obj.files)]
+                    served = (file for file in files if file is not None and end.oldest_file <= file.id < end.file_id)
+                    yield last, next(filter(None, map(partial(without, last), served)), newest)
+
+    def domain_starts(self, besides: Collection[int] = ()) -> Iterator[tuple[int, MariadbState]]:
         """Yield each MariaDB domain, if there are several, with the GTID state at its first use. Raises StoreError."""
 
         def has(domain: int, executed: ExecutedSet) -> bool:
@@ -156,13 +212,13 @@ class Restore:
 
         known = MariadbState.expect(self.state.executed).position()
         with self.open_reader() as reader:
-            for domain in known if len(known) > 1 else ():
+            for domain in [item for item in known if len(known) > 1 and item not in besides]:
                 try:
                     index = reader.first_entry_where(partial(has, domain))
                     if index is not None:
                         yield domain, MariadbState.expect(reader.state_after(index).executed)
                 except RetryLaterError as error:
-                    if not _is_unreadable(error):
+                    if not is_unreadable(error):
                         raise
 
     def close(self) -> None:
@@ -195,6 +251,9 @@ class Restore:
                 raise
             with self._lock:
                 state = self._log.state
+                if self._start_at_unlisted(self._log, index + 1):
+                    self.last_error = f"{error}. Backups from before that are refused: run `kingbus archive verify`"
+                    raise PurgedError(str(error)) from error
                 file = CatalogueReader(self._log.directory).first_file_from(index + 1, state.oldest_file, state.file_id)
                 if file is None:
                     self.last_error = f"{error}. No server can reach the restore target: run `kingbus archive verify`"
@@ -250,24 +309,59 @@ class Restore:
 
     def _choose_start(self, log: Log) -> None:
         """Make `log` start at the oldest binlog file since the last log reset whose beginning is readable."""
-        log.set_remote(self._cache)
-        state = log.state
-        first = state.metadata.reset_file or 1
+        log.set_remote(_Downloads(self._cache))
+        first = log.state.metadata.reset_file or 1
+        oldest = max(first, log.state.file_id - _LISTED_FILES)
+        if not (self._list_files(log, oldest, lambda: None) and self._start_at_unlisted(log, 1)):
+            self._start_at_listed(log)
+
+    def _list_files(self, log: Log, oldest: int, tick: Callable[[], None]) -> bool:
+        """Extend the catalogue back to the id `oldest`, and return whether the start of each file is readable."""
 
         def before(index: int, _: int) -> Iterator[FileInfo]:
+            with contextlib.suppress(ObjectError, ColdObjectError):
+                for file in self.catalog.files_before(index, oldest):
+                    tick()
+                    yield file
+
+        log.add_files(unlisted_files(log.directory, log.state, before))
+        listed = CatalogueReader(log.directory)
+        if not listed.first_id <= oldest <= listed.last_id:
+            return False
+        return self.catalog.readable(listed.get(oldest).start_index) is not None
+
+    def _start_at_unlisted(self, log: Log, index: int) -> bool:
+        """Purge `log` up to its oldest readable file from entry `index` on, if that precedes the listed files."""
+        listed, first = CatalogueReader(log.directory), log.state.metadata.reset_file or 1
+        if listed.first_id <= max(first, log.state.oldest_file):
+            return False
+        before = state_before_files(self.catalog, first, index, listed.get(listed.first_id).start_index)
+        if before is None or before.executed is None:
+            return False
+        if before.file_id >= first and (obj := self.catalog.readable(before.index + 1)) is not None:
             try:
-                yield from self.catalog.files_before(index, first)
+                self.catalog.lookup((self.catalog.lookup(before.index) or obj).first - 1)
             except ColdObjectError as cold:
                 self.cold = cold
             except ObjectError:
-                return
+                pass
+        purge: dict[str, Json] = {
+            "first_index": before.index + 1,
+            "file_id": before.file_id + 1,
+            "purged": before.executed.to_json(),
+        }
+        _append(log, Entry(Kind.PURGE, meta=Meta(json=purge)))
+        return True
 
-        log.add_files(unlisted_files(log.directory, state, before))
+    def _start_at_listed(self, log: Log) -> None:
+        """Purge `log` up to the oldest listed file whose start is readable."""
+        state = log.state
+        first = max(state.metadata.reset_file, state.oldest_file)
         for file in CatalogueReader(log.directory).range(first, state.file_id):
             try:
-                self._cache.fetch(file.start_index)
+                self._cache.fetch(file.start_index, read_ahead=False)
             except RetryLaterError as error:
-                if not _is_unreadable(error):
+                if not is_unreadable(error):
                     raise
                 self.cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
             else:
@@ -323,7 +417,7 @@ def _is_lost(error: RetryLaterError) -> bool:
     return isinstance(error.__cause__, ObjectError | CorruptLogError)
 
 
-def _is_unreadable(error: RetryLaterError) -> bool:
+def is_unreadable(error: RetryLaterError) -> bool:
     """Return whether a fetch failed because one archive object is missing, corrupt or in cold storage."""
     return _is_lost(error) or isinstance(error.__cause__, ColdObjectError)
 

@@ -8,6 +8,7 @@ from functools import partial
 
 import numpy as np
 
+from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import MariadbGtidEvent
@@ -18,11 +19,12 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.served_log import Restore, is_unreadable
 from kingbus_node.serve.dump.mariadb_filter import Position
 from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
 from kingbus_node.serve.dump.mysql_start import check_discarded, find_start
 from kingbus_node.store.catalogue import FileInfo
+from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import MySQLError
 
@@ -65,13 +67,34 @@ def find_replay_start(
             if isinstance(gtids, GtidSet):
                 return _mysql_start(restore, reader, gtids, name, skipped)
             return _mariadb_start(restore, reader, gtids, name)
-        except MySQLError as error:
-            if restore.cold is not None:
-                raise _refusal(f"{name} needs older binlogs: {restore.cold}. Or use a newer backup") from error
-            raise _refusal(
-                f"{name} has {str(gtids) or 'no GTIDs'}, and the archive has no unbroken binlogs from there to the "
-                "target. Use a newer backup: `kingbus archive verify` lists what can be restored"
-            ) from error
+        except (MySQLError, RetryLaterError) as error:
+            raise _no_binlogs(restore, name, gtids, error) from error
+
+
+def check_binlogs(restore: Restore, start: ReplayStart, name: str, tick: Callable[[], None]) -> None:
+    """Raise OperationError unless the start of each binlog file of a replay is readable. Raises StoreError."""
+    if not restore.list_files(start.file.id, tick):
+        raise _no_binlogs(restore, name, start.at or start.position)
+
+
+def _no_binlogs(
+    restore: Restore, name: str, position: ExecutedSet | FilePosition, error: Exception | None = None
+) -> OperationError:
+    """Return the refusal of a copy that the binlogs do not reach. Raise `error` if the store itself has failed."""
+    cold = restore.cold
+    if isinstance(error, RetryLaterError):
+        if not is_unreadable(error):
+            raise error
+        cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
+    if cold is not None:
+        return _refusal(f"{name} needs older binlogs: {cold}. Or use a newer backup")
+    has, other = f"has {str(position) or 'no GTIDs'}", "a newer"
+    if isinstance(position, FilePosition):
+        has, other = f"is at {position}", "another"
+    return _refusal(
+        f"{name} {has}, and the archive has no unbroken binlogs from there to the target. Use {other} backup: "
+        "`kingbus archive verify` lists what can be restored"
+    )
 
 
 def has_gtid(gtids: ExecutedSet, gtid: str) -> bool:
@@ -158,14 +181,12 @@ def locate(restore: Restore, gtid: str) -> LocatedTransaction | None:
 
 def _file_at(restore: Restore, at: FilePosition, name: str) -> FileInfo:
     with restore.open_reader() as reader:
-        file = reader.file_by_name(at.file)
-    if file is None and restore.cold is not None:
-        raise _refusal(f"{name} needs older binlogs: {restore.cold}. Or use a newer backup")
+        try:
+            file = reader.file_by_name(at.file)
+        except RetryLaterError as error:
+            raise _no_binlogs(restore, name, at, error) from error
     if file is None or at.offset > file.end_pos:
-        raise _refusal(
-            f"{name} is at {at}, and the archive has no unbroken binlogs from there to the target. Use another backup: "
-            "`kingbus archive verify` lists what can be restored"
-        )
+        raise _no_binlogs(restore, name, at)
     return file
 
 
@@ -192,7 +213,8 @@ def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, nam
         return all(own.get(gtid.domain) == gtid for gtid in position)
 
     # A position lacks a deleted domain both before the domain's first use and after its deletion.
-    deleted = list(restore.deleted_domains())
+    lacks_domain = MariadbState.expect(restore.state.executed).position().keys() - own.keys()
+    deleted = list(restore.deleted_domains()) if lacks_domain else []
     unnamed = {last.domain for last, _ in deleted}
     for last, before in deleted:
         if last.domain in own:
@@ -205,8 +227,8 @@ def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, nam
                 f"backup, or if it has them, add {last} to the server's gtid_slave_pos"
             )
     # A source that was loaded from a dump has the rows of older domains, but lists a domain only once it writes to it.
-    for domain, then in restore.domain_starts():
-        if domain not in own and is_beyond(then):
+    for domain, then in restore.domain_starts(besides=own):
+        if is_beyond(then):
             raise _refusal(
                 f"the position of {name} lacks the older domain {domain}, whose rows would be applied twice. Add its "
                 "last GTID to the server's gtid_slave_pos"
