@@ -46,7 +46,7 @@ from kingbus_node.jobs.recovery.restore.replay import Replay
 from kingbus_node.jobs.recovery.restore.scheduled_events import disable_events, read_events, restore_events
 from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange, schema_changes
 from kingbus_node.jobs.recovery.restore.served_log import Restore
-from kingbus_node.jobs.recovery.restore.start import find_replay_start, has_gtid
+from kingbus_node.jobs.recovery.restore.start import check_binlogs, find_replay_start, has_gtid
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, drop_added_tables
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
@@ -63,7 +63,12 @@ class RestoreInto:
         """Check the server and the archive. The only change is to stop what a killed restore has left running."""
         self._session.lock()
         self._session.perform(self._stop_earlier_run, lambda: None)
-        return RestorePlanner(self._restore, self._session, request).plan()
+        plan = RestorePlanner(self._restore, self._session, request).plan()
+        # Listings have shown that a stored backup's binlogs have no gap, which is enough for a dry run.
+        if not (self._session.observer.dry_run and plan.dump is not None and is_backup_id(plan.dump.name)):
+            name = str(self._session.address) if plan.dump is None else plan.dump.name
+            check_binlogs(self._restore, plan.start, name, self._session.tick)
+        return plan
 
     def _stop_earlier_run(self) -> None:
         end_earlier_load(self._session, self._session.tick)

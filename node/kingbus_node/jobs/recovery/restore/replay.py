@@ -40,10 +40,9 @@ class Replay(Follower):
         self._offsets: dict[str, int] = {}  # the bytes before each file
         self._total = 0
         with restore.open_reader() as reader:
-            for file in reader.files():
-                if file.id >= plan.start.file.id:
-                    self._offsets[file.name] = self._total
-                    self._total += file.end_pos
+            for file in map(reader.file, range(plan.start.file.id, restore.state.file_id + 1)):
+                self._offsets[file.name] = self._total
+                self._total += file.end_pos
 
     def run(self) -> None:
         """Take the server to the target, and stop the channel. Raises OperationError, ServerError and StoreError."""
