@@ -43,6 +43,7 @@ PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
 _NEAR_RECORDS: Final = 5
+_ZSTD_LEVEL: Final = 1  # at level 3, compression takes over half of the CPU time of `backup create`
 _MANIFESTS: Final = "backups"
 _PARTS: Final = "backup-parts"
 _FINGERPRINTS: Final = ".fingerprints"  # follows the id
@@ -300,7 +301,7 @@ class BackupStore:
 
     def upload(self, name: str, about: dict[str, object], body: bytes) -> int:
         """Store one object, and return its stored size."""
-        data = pack_sections({**about, "name": name}, body, self._keys, name)
+        data = pack_sections({**about, "name": name}, body, self._keys, name, _ZSTD_LEVEL)
         # "It exists" can be the answer to a retry, whose bytes differ by their nonces.
         if not self._bucket.create(name, data) and self.download(name)[1] != body:
             raise ObjectError(f"{self._bucket.url} already has another object {name}")

@@ -38,7 +38,6 @@ _VERSION: Final = 1
 _HEAD: Final = struct.Struct("<8sHHIIQI")
 HEAD_SIZE: Final = _HEAD.size
 _NONCE: Final = 12
-_OPTIONS: Final = {int(zstd.CompressionParameter.compression_level): 3, int(zstd.CompressionParameter.checksum_flag): 1}
 _KEY_BYTES: Final = 32
 _PLAIN: Final = "plain"
 _MAX_METADATA: Final = 64 << 20
@@ -165,10 +164,11 @@ def pack(obj: ObjectMetadata, entries: bytes | bytearray, keys: Keys, name: str)
     return pack_sections(about, entries, keys, name)
 
 
-def pack_sections(about: Mapping[str, object], body: bytes | bytearray, keys: Keys, name: str) -> bytes:
+def pack_sections(about: Mapping[str, object], body: bytes | bytearray, keys: Keys, name: str, level: int = 3) -> bytes:
     """Compress and encrypt the two sections of an object, and put the header before them."""
+    options = {int(zstd.CompressionParameter.compression_level): level, int(zstd.CompressionParameter.checksum_flag): 1}
     parts = [
-        keys.encrypt(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
+        keys.encrypt(zstd.compress(data, options=options), f"{name}/{part}")
         for part, data in (("about", json.dumps(about, separators=(",", ":")).encode()), ("entries", body))
     ]
     head = _HEAD.pack(_MAGIC, _VERSION, 0, keys.newest, len(parts[0]), len(parts[1]), 0)[:-4]
