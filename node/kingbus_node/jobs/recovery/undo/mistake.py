@@ -150,8 +150,7 @@ class Mistake(TransactionReader):
                 if _is_purged(cluster, first):
                     raise PurgedTransactionError(first)
                 raise _missing(f"the cluster's binlogs do not have {first}")
-        order = {name: number for number, name in enumerate(cluster.binlogs.files())}
-        self.origins.sort(key=lambda origin: (order.get(origin.start.file, -1), origin.start.offset))
+        self.origins.sort(key=lambda origin: origin.start.order)
 
     @property
     def parts(self) -> list[Part]:
