@@ -1,4 +1,4 @@
-"""Verifies a whole archive, and reports the ranges that are available for point-in-time recovery.
+"""Verifies an archive, and reports the ranges that are available for point-in-time recovery.
 
 Each entry must match its checksum and be a valid successor of the previous one. Each object's initial state (GTIDs,
 files and positions) must equal the result of all entries before it. This detects gaps and objects from another log.
@@ -6,6 +6,7 @@ files and positions) must equal the result of all entries before it. This detect
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -154,7 +155,7 @@ class Range(NamedTuple):
 
 @dataclass(slots=True)
 class Verification:
-    """One verification of a whole archive, with counts of what it has checked so far."""
+    """One verification of an archive, with counts of what it has checked so far."""
 
     skip: Callable[[ObjectMetadata, bool], int] | None = None
     """Returns the next entry to read after an object, given whether a range is open. By default, all are read."""
@@ -164,8 +165,10 @@ class Verification:
     last: int = 0  # the last entry verified
     problems: int = 0
 
-    def run(self, catalog: ArchiveCatalog, first: int = 1) -> Iterator[str]:
-        """Yield the report's lines in order: restorable ranges, problems and gaps. Raises BucketError."""
+    def run(self, catalog: ArchiveCatalog, first: int = 1, stop: float = math.inf) -> Iterator[str]:
+        """Yield the report's lines in order: restorable ranges, problems and gaps. Read from entry `first` up to the
+        first commit after the Unix time `stop`. Raises BucketError.
+        """
         before: LogState | None = None  # None at the start and after a problem
         since: Point | None = None
         until: Point | None = None
@@ -206,6 +209,10 @@ class Verification:
                 until = Point(state, arrival_time(obj, max(events, default=obj.first)))
             before, until = state, until._replace(state=state)
             self.read, self.last = self.read + obj.size, obj.last
+            # By both clocks: the cluster may have lagged, and a client can set an event's time.
+            if state.open_index is None and min(state.timestamp, until.at / 1000) > stop:
+                yield from self._end_range(since, until)
+                return
         yield from self._end_range(since, until)
         if before is None and until is not None:
             yield f"Missing: everything after {until}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 import time
-from itertools import chain
 
 import click
 
@@ -26,6 +25,7 @@ from kingbus_node.cli.output import (
     size,
     text,
 )
+from kingbus_node.cli.times import parse_range
 from kingbus_node.util.signals import interruptible
 
 
@@ -95,23 +95,29 @@ def _describe_verification(result: BackupVerification) -> str:
 
 
 @archive.command("verify")
+@click.option(
+    "--time", "when", metavar="TIME",
+    help="Only binlogs and backups from TIME on: 2026-12-22T14:03, 'yesterday 14:03', or an age such as 2d.",
+)  # fmt: skip
+@click.option("--until", metavar="TIME", help="Only binlogs and backups before TIME.")
 @node_file_option
 @archive_option
 @output_option
 @with_job
-def verify(job: JobOptions, form: Format) -> None:
-    """Read the whole archive, and report what can be restored and what is missing or corrupt.
+def verify(job: JobOptions, when: str | None, until: str | None, form: Format) -> None:
+    """Read the archive, and report what can be restored and what is missing or corrupt.
 
     That includes the backups. It needs no running cluster. It exits with 1 if anything is missing or corrupt. Objects
-    in cold storage are listed and skipped.
+    in cold storage are listed and skipped. With --time, it begins at the start of that time's binlog file.
     """
+    since, end = parse_range(when, until)
     with needs_node_extra():
         from kingbus_node.archive.verify import Verification
-        from kingbus_node.jobs.recovery.backup.verify import verify_backups
+        from kingbus_node.jobs.recovery.backup.verify import verify_archive
     check, lines = Verification(), []
     with job.running() as context, interruptible():
         catalog = context.open_archive()
-        for line in chain(check.run(catalog), verify_backups(catalog, check)):
+        for line in verify_archive(catalog, check, since, end):
             lines.append(line)
             if form == "table":
                 click.echo(printable(line, lines=True))
@@ -119,5 +125,7 @@ def verify(job: JobOptions, form: Format) -> None:
     cold = f" Objects in cold storage, not checked: {check.cold}." if check.cold else ""
     totals = {"problems": check.problems, "bytes": check.read, "last_entry": check.last, "cold": check.cold}
     summary = f"Read {size(check.read)} of binlogs, up to entry {check.last}: {problems}.{cold}"
-    print_result(totals | {"report": lines}, form, summary)
+    limits = {name: at for name, at in (("since", since), ("until", end)) if at is not None}
+    summary += " The rest of the archive was not checked." if limits else ""
+    print_result(totals | limits | {"report": lines}, form, summary)
     sys.exit(1 if check.problems else 0)

@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from kingbus_node.cli import main as kingbus
-from kingbus_node.cli.times import parse_time
+from kingbus_node.cli.times import parse_range
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 CONFIG_DIR: Final = "/etc/kingbus"
@@ -66,11 +66,11 @@ class Command(NamedTuple):
         return self.parameters[names[0]].opts[0] if names else None
 
     def for_pod(self) -> Command:
-        """Name the pod's files, and fix a time, which the pod would read later and in another zone."""
+        """Name the pod's files, and fix the times, which the pod would read later and in another zone."""
         files = {name: f"{LOGIN_DIR}/{key}" for name, key in LOGIN_FILES.items() if name in self.values}
-        until = self.values.get("until")
-        exact = until and datetime.fromtimestamp(parse_time(until, "--until")).astimezone().isoformat()
-        return self.with_values(defaults_file=f"{LOGIN_DIR}/my.cnf").with_values(**files, until=exact)
+        times = parse_range(self.values.get("when"), self.values.get("until"))
+        when, until = (None if at is None else datetime.fromtimestamp(at).astimezone().isoformat() for at in times)
+        return self.with_values(defaults_file=f"{LOGIN_DIR}/my.cnf").with_values(**files, when=when, until=until)
 
 
 def parse(words: Sequence[str]) -> Command:

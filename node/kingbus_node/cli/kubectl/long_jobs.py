@@ -90,7 +90,7 @@ class LongJobs:
         check_permissions(self._kubectl, has_login="defaults_file" in command.parameters)
         typed = command.with_values(yes=None, **dict.fromkeys(LOGIN_FILES))
         runner = self.runner(typed.words())
-        if self.is_started(runner, typed.with_values(until=None).words()):
+        if self.is_started(runner, typed.with_values(when=None, until=None).words()):
             runner.announce("Following")
             return runner.follow()
         paths = [command.values[name] for name in LOGIN_FILES if name in command.values]

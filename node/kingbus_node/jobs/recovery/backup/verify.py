@@ -1,24 +1,71 @@
-"""Reads every backup for ``kingbus archive verify``, and reports the times that can be restored from them."""
+"""The job of ``kingbus archive verify``: reads binlogs and backups, and reports the times that can be restored."""
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from datetime import datetime
 
 from kingbus_node.archive.backups import BackupStore
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.archive.format import ObjectError
-from kingbus_node.archive.usable_backups import BackupState, list_backups
+from kingbus_node.archive.format import ObjectError, ObjectMetadata
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
 from kingbus_node.archive.verify import Verification, format_time
+from kingbus_node.jobs.recovery.backup.bisection import last_object
+from kingbus_node.store.state import LogState
 
 
-def verify_backups(catalog: ArchiveCatalog, check: Verification) -> Iterator[str]:
+def verify_archive(
+    catalog: ArchiveCatalog, check: Verification, since: float | None, until: float | None
+) -> Iterator[str]:
+    """Yield the report on the whole archive, or on the range between two Unix times. Raises BucketError."""
+    if since is None and until is None:
+        yield from check.run(catalog)
+        yield from _verify_backups(catalog, check, list_backups(catalog, check.ranges), is_whole=True)
+        return
+    stop = math.inf if until is None else until
+    yield from check.run(catalog, 1 if since is None else _first_entry(catalog, since), stop)
+    begins = check.ranges[0].since if check.ranges else None
+    if begins is None or (begins.at > 1000 * stop):
+        check.problems += 1
+        yield "Problem: the archive has no usable binlogs of that time"
+    elif since is not None and begins.at > 1000 * since:
+        yield f"Not checked: the time before {format_time(begins.at)}, of which no usable binlogs were found"
+    ids = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if (since or 0) <= _started(key) < stop]
+    yield from _verify_backups(catalog, check, list_backups(catalog, check.ranges, ids=ids), is_whole=False)
+
+
+def _started(backup_id: str) -> float:
+    return datetime.fromisoformat(backup_id.partition("-")[0]).timestamp()
+
+
+def _first_entry(catalog: ArchiveCatalog, since: float) -> int:
+    """Return where to begin for a Unix time: a restore needs that time's binlog file from its start."""
+
+    def has_arrived(obj: ObjectMetadata) -> bool | None:
+        latest = max((at for _, at in obj.times), default=0)
+        return latest < 1000 * since if latest else None
+
+    newest = catalog.newest()
+    earlier = None if newest is None else last_object(catalog, has_arrived, 1, newest.last)
+    if earlier is None:
+        return 1
+    file = LogState.from_json((catalog.readable(earlier.last + 1) or earlier).snapshot).file
+    start = 1 if file is None else file.start_index
+    holder = catalog.readable(start) or last_object(catalog, lambda _: True, 1, start)  # a gap there must show
+    return 1 if holder is None else holder.first
+
+
+def _verify_backups(
+    catalog: ArchiveCatalog, check: Verification, listed: Iterable[ListedBackup], *, is_whole: bool
+) -> Iterator[str]:
     """Yield a line for each backup, and add to the counts of `check`, which has run. A backup that has only outlived
     its binlogs is no problem. Raises BucketError.
     """
     store = BackupStore(catalog.bucket, catalog.keys)
-    for item in list_backups(catalog, check.ranges):
+    for item in listed:
         damage = item.problem if item.state is BackupState.DAMAGED else ""
         try:
             if item.backup is not None and item.state not in (BackupState.DAMAGED, BackupState.OTHER_ARCHIVE):
@@ -38,6 +85,8 @@ def verify_backups(catalog: ArchiveCatalog, check: Verification) -> Iterator[str
             yield f"Problem: backup {item.id} is damaged: {damage}"
         elif item.state is BackupState.UNLOADABLE:
             yield f"Backup {item.id} is intact, but failed its last verification: {item.problem}"
+        elif item.restorable is None and not is_whole and item.state is not BackupState.OTHER_ARCHIVE:
+            yield f"Backup {item.id} is intact, but the binlogs of this range alone do not roll it forward"
         elif item.restorable is None:
             yield f"Backup {item.id} cannot be rolled forward: {item.problem}"
         else:
