@@ -6,7 +6,7 @@ import contextlib
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -20,6 +20,7 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
     FILE,
     ServerAddress,
+    all_of,
     archive_option,
     cache_dir_option,
     defaults_file_option,
@@ -28,6 +29,7 @@ from kingbus_node.cli.options import (
 from kingbus_node.cli.output import (
     Format,
     Report,
+    counted,
     output_option,
     print_data,
     print_result,
@@ -46,8 +48,24 @@ if TYPE_CHECKING:
     from kingbus_node.archive.backups import Backup
     from kingbus_node.archive.usable_backups import ListedBackup
     from kingbus_node.jobs.context import JobContext
+    from kingbus_node.jobs.recovery.backup.expiry import Expiry
 
 _AGAIN: Final = "Run the same command again to start over"
+
+_from_option = click.option(
+    "--from",
+    "address",
+    type=ServerAddress(),
+    help="The server to back up. By default, a replica of the cluster that has caught up, or else the source.",
+)
+_prune_options = all_of(
+    click.option(
+        "--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep."
+    ),
+    click.option(
+        "--binlogs", is_flag=True, help="Also delete the archived binlogs that no kept backup and no reader needs."
+    ),
+)
 
 
 @click.group()
@@ -63,33 +81,35 @@ def _running(job: JobOptions) -> Iterator[JobContext]:
 
 
 @backup.command()
-@click.option(
-    "--from",
-    "address",
-    type=ServerAddress(),
-    help="The server to back up. By default, a replica of the cluster that has caught up, or else the source.",
-)
+@_from_option
 @click.option(
     "--command",
     metavar="COMMAND",
     help="Store the standard output of this bash command instead of a dump: a backup of --from by any tool.",
 )
+@connections_option
 @defaults_file_option
 @node_file_option
 @archive_option
 @output_option
 @with_client
 @with_job
-def create(job: JobOptions, address: Address | None, command: str | None, form: Format) -> None:
+def create(job: JobOptions, address: Address | None, command: str | None, connections: int, form: Format) -> None:
     """Dump a server into the archive, with the fingerprints of its tables.
 
-    Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL or a
-    write to a table outside InnoDB during the dump makes the command fail.
+    Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL on
+    one of its objects, or a write to a table outside InnoDB, stops the command.
 
     With --from, no running cluster is needed.
     """
     if address is None and command is not None:
         raise click.UsageError("--command needs --from, with the server that it backs up")
+    if command is not None and connections:
+        raise click.UsageError("--connections is for a dump, so it excludes --command")
+    _create(job, address, command, connections, form)
+
+
+def _create(job: JobOptions, address: Address | None, command: str | None, connections: int, form: Format) -> None:
     with (
         _running(job) as context,
         waiting(f"Backing up {address or 'a server'}") as update,
@@ -97,7 +117,9 @@ def create(job: JobOptions, address: Address | None, command: str | None, form: 
         from kingbus_node.jobs.recovery.backup.create import BackupRequest, create_backup
 
         result = create_backup(
-            context, BackupRequest(address, command), lambda server, done: update(f"Backing up {server}: {size(done)}")
+            context,
+            BackupRequest(address, command, connections),
+            lambda server, done: update(f"Backing up {server}: {size(done)}"),
         )
     made = result.backup
     for warning in result.warnings:
@@ -260,23 +282,71 @@ def fetch(job: JobOptions, backup_id: str, file: Path | None, form: Format) -> N
 
 
 @backup.command()
-@click.option("--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep.")
+@_prune_options
 @click.option("--dry-run", is_flag=True, help="Print what would be deleted, and delete nothing.")
 @node_file_option
 @archive_option
 @output_option
+@with_client
 @with_job
-def prune(job: JobOptions, keep: int, form: Format) -> None:
+def prune(job: JobOptions, keep: int, binlogs: bool, form: Format) -> None:
     """Delete all but the newest backups, and never the last usable one.
 
     Only usable backups count towards --keep. It also deletes what killed runs of `create` left more than a day ago.
-    It deletes no binlogs.
+
+    Only --binlogs needs the running cluster, which knows the replicas and CDC tools. If the command cannot tell which
+    binlogs are needed, it deletes none, and exits with 1.
     """
+    _prune(job, keep, form, binlogs=binlogs)
+
+
+def _prune(job: JobOptions, keep: int, form: Format, *, binlogs: bool) -> None:
     verb = "Would delete" if job.dry_run else "Deleted"
     with _running(job) as context:
         from kingbus_node.jobs.recovery.backup.prune import prune_backups
 
-        result = prune_backups(context, keep, lambda what: click.echo(f"{verb} {what}", err=form != "table"))
+        result = prune_backups(
+            context, keep, lambda what: click.echo(f"{verb} {what}", err=form != "table"), binlogs=binlogs
+        )
     advice = "" if result.usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
     message = f"Backups kept: {result.kept}, usable: {result.usable}.{advice}"
-    print_result({**asdict(result), "dry_run": job.dry_run}, form, message)
+    if result.binlogs is not None and result.binlogs.problem is None:
+        message += f"\n{printable(_describe_expiry(result.binlogs, verb))}"
+    fields = {name: value for name, value in asdict(result).items() if value is not None}
+    print_result({**fields, "dry_run": job.dry_run}, form, message)
+    if result.binlogs is not None and result.binlogs.problem is not None:
+        raise click.ClickException(printable(f"no binlogs were deleted: {result.binlogs.problem}"))
+
+
+def _describe_expiry(expiry: Expiry, verb: str) -> str:
+    if not expiry.objects:
+        return f"All binlogs are kept, for {expiry.kept_for}."
+    objects = counted(expiry.objects, "object")
+    return f"{verb} the binlogs before {expiry.before} ({objects}). The rest are kept for {expiry.kept_for}."
+
+
+@backup.command()
+@click.option("--config", required=True, metavar="FILE", type=FILE, help="The configuration of this host's node.")
+@defaults_file_option
+@_from_option
+@connections_option
+@_prune_options
+@with_job
+def scheduled(job: JobOptions, address: Address | None, connections: int, keep: int, binlogs: bool) -> None:
+    """Run `create` and then `prune`, if this host's node is the leader.
+
+    kingbus-backup.timer runs it on all hosts at the same moment, so the cluster gets one backup.
+    """
+    with _running(job):
+        from kingbus_node.config.loader import load
+        from kingbus_node.jobs.recovery.backup.schedule import find_archive, find_leader, own_client
+
+        assert job.config is not None
+        config = load(job.config)
+        client = own_client(config)
+        if (leader := find_leader(client)) != config.node.name:
+            click.echo(printable(f"The leader is {leader}, whose host takes the backup."))
+            return
+        job = replace(job, client=client, archive=find_archive(client))
+    _create(job, address, None, connections, "table")
+    _prune(replace(job, client=own_client(config)), keep, "table", binlogs=binlogs)  # the token may be new by now

@@ -37,6 +37,7 @@ _EDIT_SPEC: Final = "the operator would revert this change. Change the BinlogClu
 UNSUPPORTED: Final[Mapping[str, str]] = {
     **{command: _RUN_LOCALLY.format(command) for command in ("certs", "completion", "demo", "node", "setup")},
     "init": "the operator bootstraps clusters. If it needs help, `kubectl get blc` shows the command to run",
+    "backup scheduled": "this is for hosts. Set spec.archive.backups instead: `kubectl edit blc`",
     "config apply": "the operator writes the nodes' files. Change the BinlogCluster instead: `kubectl edit blc`",
     "members add": _EDIT_SPEC,
     "members remove": _EDIT_SPEC,

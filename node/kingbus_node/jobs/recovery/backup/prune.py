@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.archive.backups import BackupKind, BackupStore, StoredParts
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
 from kingbus_node.archive.verification_records import outdated_records
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.recovery.backup.expiry import Expiry, expire_binlogs
 
 ABANDONED_AFTER: Final = 86_400.0
 """Seconds without a new part, after which a backup without a manifest counts as killed. A run that was only slow
@@ -26,16 +27,19 @@ class PruneResult:
     deleted_unfinished: Sequence[str]
     kept: int
     usable: int
+    binlogs: Expiry | None  # if their expiry was requested
 
 
-def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None]) -> PruneResult:
-    """Delete all but `keep` backups, and what killed runs have left. `deleted` gets a phrase for each as it goes.
-    Raises OperationError, ConfigError, StoreError and OSError.
+def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None], *, binlogs: bool) -> PruneResult:
+    """Delete all but `keep` backups, what killed runs have left, and with `binlogs` those that nothing needs then.
+    `deleted` gets a phrase for each backup as it goes. Raises OperationError, ConfigError, StoreError and OSError.
     """
     catalog = context.open_archive()
     store, listed = BackupStore(catalog.bucket, catalog.keys), list_backups(catalog)
+    parts = store.stored_parts()
+    listed = [_with_all_parts(item, parts) for item in listed]
     surplus = [item.id for item in surplus_backups(listed, keep)]
-    abandoned = abandoned_backups(store.stored_parts(), store.ids(), time.time())
+    abandoned = abandoned_backups(parts, store.ids(), time.time())
     for what, ids in (("backup", surplus), ("the unfinished backup", abandoned)):
         for backup_id in ids:
             if not context.dry_run:
@@ -44,8 +48,16 @@ def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None]
     if not context.dry_run:
         for record in outdated_records(store.verifications(), store.ids()):
             store.delete_verification(record.id)
-    usable = sum(item.state is BackupState.USABLE and item.id not in surplus for item in listed)
-    return PruneResult(surplus, abandoned, len(listed) - len(surplus), usable)
+    kept = [item for item in listed if item.id not in surplus]
+    unfinished = parts.keys() - {*abandoned, *(item.id for item in listed)}
+    expiry = expire_binlogs(context, catalog, kept, unfinished) if binlogs else None
+    return PruneResult(surplus, abandoned, len(kept), sum(item.state is BackupState.USABLE for item in kept), expiry)
+
+
+def _with_all_parts(item: ListedBackup, parts: Mapping[str, StoredParts]) -> ListedBackup:
+    """Count every part of a usable backup, because others are deleted in its favour."""
+    is_whole = item.backup is not None and item.id in parts and parts[item.id].number >= item.backup.objects
+    return item if is_whole or item.state is not BackupState.USABLE else replace(item, state=BackupState.DAMAGED)
 
 
 def surplus_backups(listed: Sequence[ListedBackup], keep: int) -> list[ListedBackup]:

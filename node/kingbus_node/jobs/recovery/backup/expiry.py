@@ -1,0 +1,201 @@
+"""Deletes the archived binlogs that no backup and no reader needs, for ``kingbus backup prune --binlogs``.
+
+The cluster first stops serving the files that only the archive has. Then the objects go, oldest first, as they would by
+a bucket's lifecycle rule. So nodes of every release see expiry and no gap, wherever the command is interrupted.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from kingbus_node.api.binlogs import Binlog
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import AdminError
+from kingbus_node.api.replicas import Replica
+from kingbus_node.archive.catalog import ArchiveCatalog, Part
+from kingbus_node.archive.format import ObjectMetadata, object_name
+from kingbus_node.archive.positions import file_position, has_position
+from kingbus_node.archive.ranges import end_state, restorable_ranges
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup, position_of, roll_forward
+from kingbus_node.archive.verify import Point, Range
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.recovery.backup.bisection import last_object
+from kingbus_node.jobs.recovery.backup.schedule import find_archive
+from kingbus_node.retention.disconnected_replicas import MARGIN
+from kingbus_node.store.errors import StoreError
+from kingbus_node.store.state import LogState
+
+_GONE_AFTER: Final = 86_400.0  # seconds without an upload, after which a cluster that was replaced counts as gone
+
+
+@dataclass(frozen=True, slots=True)
+class Expiry:
+    """The objects that were deleted, or in a dry run would be. The field names are those of ``-o json``."""
+
+    objects: int = 0
+    before: str | None = None  # the oldest binlog file that is needed
+    kept_for: str | None = None  # who needs it
+    problem: str | None = None  # why that is unknown, so that nothing was deleted
+
+
+class _Need(NamedTuple):
+    """The start of the oldest binlog file that somebody needs. Without a file, all are needed."""
+
+    who: str
+    file: str | None = None
+    start: int = 0  # its first entry
+
+
+def expire_binlogs(
+    context: JobContext, catalog: ArchiveCatalog, kept: Sequence[ListedBackup], unfinished: Collection[str]
+) -> Expiry:
+    """Delete what precedes the `kept` backups and all readers. Raises StoreError and OSError if a deletion fails."""
+    if unfinished:  # only its manifest will tell where it is
+        return Expiry(kept_for=f"backup {min(unfinished)}, which is being taken or was killed within a day")
+    if not any(item.state is BackupState.USABLE for item in kept):
+        return Expiry(kept_for="lack of a usable backup")
+    try:
+        end, ranges = end_state(catalog), restorable_ranges(catalog)
+        _check_other_archives(catalog, end)
+        needs = [_backup_need(catalog, item, ranges) for item in kept if item.state is not BackupState.OTHER_ARCHIVE]
+        readers, served = _read_readers(context.client, catalog), context.client.binlogs()
+        needs += (_reader_need(catalog, reader, served, end) for reader in readers)
+        need = min(needs, key=lambda need: need.start)
+        # The entry before the file stays too: a node reads the GTIDs that it reports as purged from there.
+        if need.file is None or (first := catalog.lookup(need.start - 1)) is None:
+            return Expiry(0, need.file, need.who)
+        if not context.dry_run:
+            _stop_serving(context.client, served, need.file)
+    except AdminError as error:
+        return Expiry(problem=f"cannot ask the cluster which of them its readers need: {error}")
+    except (OperationError, StoreError) as error:
+        return Expiry(problem=str(error))
+    count = 0
+    for name in _objects_before(catalog, need.start - 1, first):
+        if not context.dry_run:
+            catalog.bucket.remove(name)
+        count += 1
+    return Expiry(count, need.file, need.who)
+
+
+def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence[Range]) -> _Need:
+    who, archives = f"backup {listed.id}", [part.name for part in catalog.parts]
+    if listed.backup is None:
+        raise OperationError(f"cannot tell which of them {who} needs: {listed.problem}")
+    least = replace(listed.backup, gtids_after=listed.backup.gtids_before)
+    rolled = roll_forward(least, ranges, archives)
+    if rolled.state is BackupState.AHEAD:
+        return _need_where(catalog, who, lambda _: True, 1, ranges[-1].until.state.index)
+    if rolled.range is None or (end := position_of(catalog, least, rolled.range)) is None:
+        return _Need(f"{who}, whose state is {listed.state}")  # its binlogs may only be in cold storage
+    since, until = rolled.range
+
+    def has_all_before(state: LogState) -> bool:
+        # Its position is that of its last transaction, but a parallel replica may have lacked earlier ones.
+        rest = [Range(Point(state, 0), until)]
+        return _is_at_or_before(state, end) and roll_forward(least, rest, archives).range is not None
+
+    start = since.state.index + 1
+    return _need_where(
+        catalog, who, lambda state: state.index < start or has_all_before(state), start, until.state.index
+    )
+
+
+def _reader_need(catalog: ArchiveCatalog, reader: Replica, served: Sequence[Binlog], end: LogState) -> _Need:
+    who = f"the {'' if reader.connected else 'disconnected '}reader {reader.id}"
+    if reader.file is None:
+        return _Need(f"{who}, whose position is unknown")
+    sent = FilePosition(reader.file, reader.position or 0)
+    place, left = sent, 0 if reader.connected else MARGIN - sent.offset
+    for file in reversed(served):
+        if left <= 0:
+            break
+        if file.name != sent.file and sent.reaches(FilePosition(file.name, 0)):
+            place, left = FilePosition(file.name, file.size), left - file.size
+    return _need_where(catalog, who, lambda state: _is_at_or_before(state, place), 1, end.index)
+
+
+def _is_at_or_before(state: LogState, position: FilePosition) -> bool:
+    return (reached := file_position(state)) is None or position.reaches(reached)
+
+
+def _need_where(catalog: ArchiveCatalog, who: str, has: Callable[[LogState], bool], low: int, high: int) -> _Need:
+    """Return the file in which the last object begins, among the entries `low` to `high`, whose past `who` has."""
+    found = last_object(catalog, lambda obj: has(LogState.from_json(obj.snapshot)), low, high)
+    file = None if found is None else LogState.from_json(found.snapshot).file
+    return _Need(who) if file is None else _Need(who, file.name, file.start_index)
+
+
+def _read_readers(client: AdminClient, catalog: ArchiveCatalog) -> list[Replica]:
+    """Return the readers that may come for binlogs. Raises OperationError unless all nodes of this archive tell."""
+    status = client.status(disconnected=True)
+    if status.silent or not status.quorum or status.leader is None:
+        cause = f"{', '.join(status.silent)} did not respond" if status.silent else "the cluster has no leader"
+        raise OperationError(f"{cause}, so some readers may be unknown. See `kingbus status`")
+    url, name = catalog.bucket.url, catalog.parts[-1].name
+    is_there = status.archive is not None and (status.archive.url or "").rstrip("/") == url.rstrip("/")
+    if not is_there or find_archive(client) != name:
+        raise OperationError(
+            f"the cluster at {client.url} does not upload to the archive {name} in {url}, so its readers are not the "
+            "ones that count. Check --admin and archive.url"
+        )
+    return [one for one in status.replicas if one.connected or ((one.file or one.error) and not one.needs_purged)]
+
+
+def _check_other_archives(catalog: ArchiveCatalog, end: LogState) -> None:
+    """Raise OperationError if another cluster may read or write a part of this archive."""
+    ours = [part.name for part in catalog.parts]
+    others = {name: _part_alone(catalog, name) for name in catalog.bucket.directories() if name != ours[-1]}
+    newest = {name: found for name, other in others.items() if (found := other.newest()) is not None}
+    stored = {ours[-1], *(name for name in ours if name in newest)}
+    for name, last in newest.items():
+        theirs = end_state(others[name])
+        parts = theirs.metadata.archive.parts if theirs.metadata.archive else ()
+        if name not in ours and any(part.name in stored for part in parts):
+            raise OperationError(
+                f"another cluster's archive, {name}, continues these binlogs. If that cluster is gone, delete "
+                f"{catalog.bucket.url}/{name}/"
+            )
+        uploaded = max((at for _, at in last.times), default=0) / 1000 or theirs.timestamp
+        if name in ours and time.time() - uploaded < _GONE_AFTER:
+            raise OperationError(f"the earlier cluster that wrote {name} has uploaded within a day, and may still run")
+        if name in ours and last.last >= catalog.parts[ours.index(name) + 1].first and not _includes(end, theirs):
+            raise OperationError(
+                f"the earlier cluster that wrote {name} went on with transactions of its own. Once it is gone and no "
+                f"backup needs its binlogs, delete {catalog.bucket.url}/{name}/"
+            )
+
+
+def _includes(ours: LogState, theirs: LogState) -> bool:
+    if isinstance(position := theirs.position, FilePosition):
+        return has_position(ours, position)
+    return position is None or (position.flavor is ours.flavor and not compare(position, ours).errant())
+
+
+def _stop_serving(client: AdminClient, served: Sequence[Binlog], needed: str) -> None:
+    """Purge the files before `needed` that only the archive has. ``storage.retention`` decides about the others."""
+    start = FilePosition(needed, 0)
+    oldest = next((one for one in served if not one.archived or FilePosition(one.name, 0).reaches(start)), None)
+    if oldest is not None and oldest is not served[0] and client.purge(oldest.name, None).held:
+        raise OperationError("a reader that needs them has just connected. Run the command again")
+
+
+def _objects_before(catalog: ArchiveCatalog, index: int, holder: ObjectMetadata) -> Iterator[str]:
+    """Yield the names of the objects before the `holder` of an entry, oldest first."""
+    parts = [part for part in catalog.parts if part.first <= index]
+    for part in parts:
+        firsts = _part_alone(catalog, part.name).starts_after(0)
+        for first in firsts if part is not parts[-1] else takewhile(lambda first: first < holder.first, firsts):
+            yield object_name(part.name, first)
+
+
+def _part_alone(catalog: ArchiveCatalog, name: str) -> ArchiveCatalog:
+    """Return a directory's objects, with those that a later part replaces."""
+    return ArchiveCatalog(catalog.bucket, catalog.keys, [Part(name, 0)], [catalog])

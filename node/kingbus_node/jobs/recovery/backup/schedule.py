@@ -1,0 +1,37 @@
+"""Asks the running cluster which host takes a scheduled backup, and into which archive."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from kingbus_node.admin.status import admin_url
+from kingbus_node.api.client import AdminClient
+from kingbus_node.config.schema import Config
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.store.state import LogState
+from kingbus_node.util.waiting import polling
+
+_ELECTION_WAIT: Final = 60.0
+
+
+def own_client(config: Config) -> AdminClient:
+    """Return a client for the node with this configuration, on its own host."""
+    admin = config.admin
+    url = admin_url(config, admin.listen) or f"{'http' if admin.tls.cert is None else 'https'}://{admin.listen}"
+    return AdminClient([url], admin.token_file, admin.tls.ca)
+
+
+def find_archive(client: AdminClient) -> str | None:
+    """Return the name of the archive to which a cluster uploads, if there is one. Raises AdminError."""
+    stored = LogState.from_json(json.loads(client.serving().log)).metadata.archive
+    return None if stored is None or stored.foreign else stored.parts[-1].name
+
+
+def find_leader(client: AdminClient) -> str:
+    """Return the leader's name, after an election if need be. Raises OperationError and AdminError."""
+    for _ in polling(_ELECTION_WAIT, 1.0):
+        status = client.status(local=True)
+        if status.quorum and status.leader is not None:
+            return status.leader
+    raise OperationError("this host's node knows no leader, so it takes no backup. See `kingbus status`")

@@ -1,0 +1,217 @@
+"""``backup prune --binlogs``: where it cuts, and when it deletes nothing."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from unit.backup.test_backups import PARTS, Archive, flip_byte
+from unit.restore.histories import BEGIN, SOURCE_UUID
+
+from kingbus_node.api.binlogs import ArchiveStatus, Binlog, PurgeResult
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.replicas import Replica
+from kingbus_node.archive.backups import BackupKind, new_backup_id
+from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.jobs.recovery.backup import expiry
+from kingbus_node.retention.disconnected_replicas import MARGIN
+from kingbus_node.store.metadata import Metadata, Part, StoredArchive
+
+PLAN = ["one", "store", "one", "store", "file"] * 6
+"""File N has the transactions 2N-1 and 2N, each in an object with that number."""
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    """The answers of the nodes. integration/backup/test_expiring_binlogs.py has real ones."""
+    state = SimpleNamespace(silent=[], quorum=True, leader="n1", replicas=[], name="a", held=0, purged=[])
+    state.files = [Binlog(f"binlog.{number:06}", MARGIN, True, archived=True) for number in range(1, 8)]
+
+    def purge(_, to, _before):
+        state.purged.append(to)
+        return PurgeResult(0, to, "", held=state.held)
+
+    monkeypatch.setattr(AdminClient, "status", lambda *_, **__: state)
+    monkeypatch.setattr(AdminClient, "binlogs", lambda _: state.files)
+    monkeypatch.setattr(AdminClient, "purge", purge)
+    monkeypatch.setattr(expiry, "find_archive", lambda _: state.name)
+    return state
+
+
+@pytest.fixture
+def make(cluster):
+    def archive(flavor=Flavor.MYSQL, plan=PLAN):
+        made = Archive(stack, flavor, plan)
+        cluster.archive = ArchiveStatus(made.settings.url)
+        return made
+
+    with ExitStack() as stack:
+        yield archive
+
+
+def prune(archive, *options, code=0):
+    result = archive.run("backup", "prune", "--keep=2", "--binlogs", "-o", "json", *options)
+    assert result.exit_code == code, result.output
+    return json.loads(result.stdout)["binlogs"]
+
+
+def reader(file, **fields):
+    return Replica("r", 9, None, "h:1", "repl", None, file, 9999, None, None, None, "n1", **fields)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_cut_is_before_the_file_of_the_oldest_kept_backup(make, cluster, flavor):
+    archive = make(flavor)
+    _, kept, _ = map(archive.add, (1, 7, 11))
+    objects = archive.objects()
+    expected = {"objects": 5, "before": "binlog.000004", "kept_for": f"backup {kept}", "problem": None}
+    assert prune(archive, "--dry-run") == expected
+    assert (archive.objects(), cluster.purged) == (objects, [])
+    assert prune(archive) == expected
+    assert (archive.objects(), cluster.purged) == (objects[5:], ["binlog.000004"])
+    assert archive.states() == ["usable", "usable"]
+    assert prune(archive) == expected | {"objects": 0}
+
+
+@pytest.mark.parametrize(
+    ("gtids", "fields"),
+    [
+        (3, {}),
+        (f"{SOURCE_UUID}:1-3:5-9", {}),
+        (3, {"kind": BackupKind.COMMAND, "gtids_after": f"{SOURCE_UUID}:1-9"}),
+        (3, {"kind": BackupKind.COMMAND, "gtids_after": f"{SOURCE_UUID}:1-99"}),
+    ],
+    ids=["lagging", "with a hole", "command", "command that is ahead"],
+)
+def test_newer_backup_keeps_the_first_transaction_that_it_may_lack(make, gtids, fields):
+    archive = make()
+    archive.add(9)
+    archive.add(gtids, **fields)
+    assert prune(archive)["before"] == "binlog.000002"
+
+
+def test_backup_keeps_a_domain_that_began_after_it(make):
+    archive = make(Flavor.MARIADB, [*PLAN[:7], "next domain", *PLAN[7:]])
+    archive.add(3)
+    assert prune(archive)["before"] == "binlog.000002"
+
+
+def test_backup_without_gtids_keeps_its_file(make):
+    archive = make(plan=["gtids off", *PLAN])
+    archive.add("", position=str(archive.source.starts[7]), file_created=BEGIN // 10**6 + 6 * 60)
+    assert prune(archive)["before"] == "binlog.000004"
+    assert archive.states() == ["usable"]
+
+
+@pytest.mark.parametrize(
+    ("replica", "before"),
+    [
+        (reader("binlog.000003"), "binlog.000003"),
+        (reader("binlog.000003", connected=False), "binlog.000002"),  # it may have lost what it was sent last
+        (reader(None), None),
+        (reader(None, connected=False, error="refused"), None),
+        (reader(None, connected=False, error="purged", needs_purged=True), "binlog.000006"),
+    ],
+)
+def test_readers_keep_their_binlogs(make, cluster, replica, before):
+    archive = make()
+    archive.add(11)
+    archive.add(13)  # ahead, as one that was just taken
+    cluster.replicas = [replica]
+    assert prune(archive)["before"] == before
+
+
+def test_files_on_the_disks_are_not_purged(make, cluster):
+    archive = make()
+    archive.add(11)
+    cluster.files[2:] = [replace(file, archived=False) for file in cluster.files[2:]]
+    assert (prune(archive)["objects"], cluster.purged) == (9, ["binlog.000003"])
+
+
+@pytest.mark.parametrize(
+    "doubt",
+    [{"silent": ["n2"]}, {"quorum": False}, {"name": "b"}, {"archive": ArchiveStatus("file:///copy")}, {"held": 1}],
+    ids=lambda doubt: next(iter(doubt)),
+)
+def test_nothing_is_deleted_unless_all_readers_are_known(make, cluster, doubt):
+    archive = make()
+    archive.add(11)
+    objects = archive.objects()
+    vars(cluster).update(doubt)
+    assert prune(archive, code=1)["problem"]
+    assert archive.objects() == objects
+
+
+def test_nothing_is_deleted_unless_all_backups_are_known(make):
+    archive = make()
+    objects = archive.objects()
+    archive.part(archive.add(9), 3).unlink()
+    assert "usable" in prune(archive)["kept_for"]
+    archive.add(11)
+    flip_byte(archive.bucket / "backups" / (unreadable := archive.add(11)))
+    assert unreadable in prune(archive, code=1)["problem"]
+    archive.store.delete(unreadable)
+    archive.store.write_parts(running := new_backup_id(time.time()), PARTS)
+    assert running in prune(archive)["kept_for"]
+    assert archive.objects() == objects
+
+
+def test_interruption_leaves_no_gap(make, monkeypatch):
+    archive, remove = make(), Bucket.remove
+    archive.add(7)
+
+    def remove_one(bucket, name):
+        remove(bucket, name)
+        raise BucketError("the store is gone")
+
+    monkeypatch.setattr(Bucket, "remove", remove_one)
+    for _ in range(5):
+        assert archive.run("backup", "prune", "--keep=1", "--binlogs").exit_code == 1
+        assert (archive.run("archive", "verify").exit_code, archive.states()) == (0, ["usable"])
+    assert prune(archive)["objects"] == 0
+
+
+def continued(make, last_of_first):
+    """Return an archive whose part b begins with the fifth object. Part a has `last_of_first` objects."""
+    parts = Metadata.archive.to(StoredArchive("new", [Part("a", 1), Part("b", 8)]))
+    archive = make(plan=[*PLAN, parts])
+    objects = archive.objects()
+    assert int(objects[4].name) == 8
+    (archive.bucket / "b").mkdir()
+    for path in objects[4:]:
+        shutil.copy(path, archive.bucket / "b")
+    for path in objects[last_of_first:]:
+        path.unlink()
+    return archive
+
+
+def test_earlier_part_expires_once_its_cluster_is_gone(make, cluster, monkeypatch):
+    archive, cluster.name = continued(make, 6), "b"
+    archive.add(9, archive="b")
+    monkeypatch.setattr(expiry, "time", SimpleNamespace(time=lambda: BEGIN / 1e6 + 3600))
+    assert "may still run" in prune(archive, code=1)["problem"]
+    monkeypatch.setattr(expiry, "time", SimpleNamespace(time=lambda: BEGIN / 1e6 + 100_000))
+    assert (prune(archive)["objects"], archive.objects()) == (6 + 3, [])
+    assert (archive.run("archive", "verify").exit_code, archive.states()) == (0, ["usable"])
+
+
+def test_archive_that_another_cluster_continues_stays(make):
+    archive = continued(make, 12)
+    archive.add(9)
+    assert "continues" in prune(archive, "--archive=a", code=1)["problem"]
+    assert len(archive.objects()) == 12
+
+
+def test_unrelated_archive_is_left_alone(make):
+    other, archive = make(Flavor.MARIADB), make()
+    shutil.copytree(other.bucket / "a", archive.bucket / "z")
+    archive.add("0-1-1", archive="z", flavor=Flavor.MARIADB)
+    archive.add(7)
+    assert prune(archive, "--archive=a")["objects"] == 5
+    assert len(list((archive.bucket / "z").iterdir())) == len(other.objects())
