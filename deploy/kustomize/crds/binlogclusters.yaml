@@ -979,6 +979,16 @@ spec:
                         maximum: 10000
                         format: int64
                         default: 7
+                      pruneBinlogs:
+                        description: Also delete the archived binlogs that no kept backup and no reader needs. The job then
+                          gets the admin token, to ask the nodes for their readers.
+                        type: boolean
+                      connections:
+                        description: 'How many connections read the dump''s snapshot. Default: 4.'
+                        type: integer
+                        minimum: 1
+                        maximum: 16
+                        format: int64
                       credentialsSecretRef:
                         description: 'Secret with the key my.cnf: a MySQL option file with the account that dumps, in a [client]
                           section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup. With username,

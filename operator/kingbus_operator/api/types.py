@@ -905,6 +905,17 @@ class Backups(Model):
     keep: int = Field(
         default=7, ge=1, le=10000, description="How many backups to keep. Older ones are deleted after each backup."
     )
+    prune_binlogs: bool | None = Field(
+        default=None,
+        description="Also delete the archived binlogs that no kept backup and no reader needs. The job then gets the "
+        "admin token, to ask the nodes for their readers.",
+    )
+    connections: int | None = Field(
+        default=None,
+        ge=1,
+        le=16,
+        description="How many connections read the dump's snapshot. Default: 4.",
+    )
     credentials_secret_ref: AccountRef = Field(
         description="Secret with the key my.cnf: a MySQL option file with the account that dumps, in a [client] "
         "section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup. With username, "

@@ -16,7 +16,7 @@ from kingbus_operator.build.accounts import (
     source_tls_volumes,
     username_annotations,
 )
-from kingbus_operator.build.common import CONFIG_DIR, MYSQL_PORT, Inputs, labels, manifest
+from kingbus_operator.build.common import ADMIN_PORT, CONFIG_DIR, MYSQL_PORT, Inputs, labels, manifest, secret_volume
 from kingbus_operator.build.configmap import FILE, address, public_key_file, source_tls
 from kingbus_operator.build.statefulset import (
     CONTAINER,
@@ -85,8 +85,17 @@ def _script(inputs: Inputs, backups: Backups) -> str:
         if key_file := public_key_file(inputs, "backup"):
             options.append(f"server-public-key-path={key_file}")
         create = f"{_PRINT_LOGIN}login {' '.join(options)} | kingbus backup create {config} --defaults-file=/dev/stdin"
-    prune = f'kingbus backup prune {config} --keep="$2" || exit {PRUNE_FAILED}'
+    if backups.connections is not None:
+        create += f" --connections={backups.connections}"
+    binlogs = f" --binlogs {_admin_options(inputs)}" if backups.prune_binlogs else ""
+    prune = f'kingbus backup prune {config} --keep="$2"{binlogs} || exit {PRUNE_FAILED}'
     return f'PATH=/tools/bin:$PATH\n{create} --from="$1"\n{prune}\n'
+
+
+def _admin_options(inputs: Inputs) -> str:
+    """Return the options that reach the nodes. All of them must answer, so the first pod is as good as any."""
+    url = f"https://{inputs.names.host(inputs.names.pod(0))}:{ADMIN_PORT}"
+    return f"--admin={url} --ca-file={CONFIG_DIR}/tls/ca.crt --token-file={CONFIG_DIR}/admin/token"
 
 
 def _pod_template(inputs: Inputs, backups: Backups) -> object:
@@ -95,6 +104,9 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
     if account.names_keys:
         files += source_tls_volumes(inputs)
     files += archive_volumes(inputs)
+    if backups.prune_binlogs:
+        files.append(secret_volume("tls", inputs.names.tls_secret, only={"ca.crt": "ca.crt"}))
+        files.append(secret_volume("admin", inputs.names.admin_secret, only={"token": "token"}))
     resources = _REQUESTS if backups.resources is None else backups.resources
     common: Json = {"securityContext": container_security(inputs), **({"resources": resources} if resources else {})}
     tools: Json = {"name": "tools", "image": backups.tool_image, "command": ["sh", "-ec", COPY_TOOLS]}

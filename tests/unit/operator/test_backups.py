@@ -12,6 +12,7 @@ from unit.operator.fake_api import FakeApi, observe_objects
 from unit.operator.model import running
 from unit.operator.test_status import status_of, with_archive
 
+from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_operator.api.status import Status
 from kingbus_operator.build.common import selector
 from kingbus_operator.build.objects import objects
@@ -90,6 +91,21 @@ def test_failed_dump_is_retried_but_a_failed_prune_does_not_repeat_it(tmp_path, 
     (rule,) = job["podFailurePolicy"]["rules"]
     assert (rule["action"], rule["onExitCodes"]["containerName"]) == ("FailJob", container["name"])
     assert (done.returncode not in rule["onExitCodes"]["values"]) is is_retried
+
+
+def test_job_expires_binlogs_with_the_token_and_no_private_key(tmp_path):
+    pod = job_template({"pruneBinlogs": True, "connections": 2})["spec"]
+    (container,) = pod["containers"]
+    (tmp_path / "kingbus").write_text('#!/bin/sh\necho "$@"\n')
+    (tmp_path / "kingbus").chmod(0o755)
+    done = run(*container["command"], *container["args"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"})
+    create, prune = (parse(line.split()).values for line in done.stdout.splitlines())
+    assert (create["connections"], prune["binlogs"]) == (2, True)
+    assert prune["url"].startswith("https://orders-0.orders-nodes.")
+    mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+    added = [volume for volume in pod["volumes"] if volume not in job_template()["spec"]["volumes"]]
+    files = {f"{mounts[volume['name']]}/{item['path']}" for volume in added for item in volume["secret"]["items"]}
+    assert files == {str(prune["ca_file"]), str(prune["token_file"])}
 
 
 LONG_AGO, JUST_NOW = "2026-01-01T00:00:00Z", "2026-01-09T23:59:00Z"
