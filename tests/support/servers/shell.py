@@ -139,6 +139,7 @@ getent() { return 2; }
 pip() { :; }
 systemctl() {
   [ "$1" = daemon-reload ] && return
+  case "$*" in *.timer) echo "$*" >> timers; return;; esac
   if [ "$1" = start -o "$1" = enable -o "$1" = is-active ] && kill -0 $(cat pid 2>/dev/null) 2>/dev/null; then
     echo active
     return
@@ -159,5 +160,5 @@ export -f ssh scp sudo id chown getent systemctl  # for the scripts of `kingbus 
 """Shell functions that simulate several machines with systemd. `sudo` runs on the machine named by HERE.
 
 In `machines/HOST/`, `starts` has a line for each start of the node, a file `down` makes the host unreachable, and a
-file `release` names the code that is installed there.
+file `release` names the code that is installed there. `timers` has the commands for timers, which never fire.
 """

@@ -24,6 +24,7 @@ from kingbus_node.jobs.cluster_files.setup import haproxy
 from kingbus_node.jobs.cluster_files.setup.hosts import (
     SetupError,
     SharedSettings,
+    add_backup_units,
     check_reachable,
     for_hosts,
     read_shared,
@@ -96,6 +97,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
         if is_adding:
             write(directory, hosts, shared)
         files = ClusterFiles(directory)
+        add_backup_units(files)
         files.write()
         scripts = Scripts(files, known, hosts, shared)
         scripts.write()

@@ -21,6 +21,8 @@ from kingbus_node.config.loader import ConfigError, effective_settings, load
 from kingbus_node.config.schema import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
 from kingbus_node.dbserver.client.auth_plugins import pinned_keys
 from kingbus_node.dbserver.client.connection import read_password, read_user
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.jobs.cluster_files import layout
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, Document, write_private
@@ -58,7 +60,13 @@ def check_node_file(
     path: Path, warn: Callable[[str], object], environment: Mapping[str, str] | None = None
 ) -> Findings:
     """Check a node's configuration and its files. Raises ConfigError with all problems."""
-    findings = check_files(load(path, environment, warn=warn))
+    config = load(path, environment, warn=warn)
+    findings = check_files(config)
+    if (login := path.parent / layout.BACKUP_LOGIN).exists():
+        with findings.checking(OperationError):
+            Login.read(login)
+        if config.archive.url is None:
+            findings.problems.append(f"{login} turns on scheduled backups, which need archive.url")
     for warning in findings.warnings:
         warn(warning)
     if findings.problems:

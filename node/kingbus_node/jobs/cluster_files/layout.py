@@ -27,6 +27,10 @@ RECORD: Final = Path(PRIVATE, "copied.json")
 """The record, in a host's directory, of what was copied there."""
 CERTIFICATES: Final = "certs"
 UNIT: Final = "kingbus.service"
+BACKUP_TIMER: Final = "kingbus-backup.timer"
+BACKUP_UNITS: Final = ("kingbus-backup.service", BACKUP_TIMER)
+BACKUP_LOGIN: Final = "kingbus-backup.cnf"
+"""The option file of scheduled backups. Hosts get the `BACKUP_UNITS` only while it exists."""
 TRIAL_DATA: Final = "data"
 """The data directory, beside its configuration, of a node that is tried without being installed."""
 TRIAL_SETTINGS: Final = {"node.name": "node-1", "node.data_dir": "data", "serve.listen": "127.0.0.1:3308"}
@@ -74,8 +78,8 @@ def is_own(key: str) -> bool:
 def named_files(
     config: Config, homes: Iterable[Path], read: Callable[[str], bytes | None], new: Iterable[Path] = ()
 ) -> set[str]:
-    """Return the existing files under `INSTALLED` that a node needs: its unit, and those that `config` names, itself or
-    through its users.
+    """Return the existing files under `INSTALLED` that a node needs: its units, and those that `config` names, itself
+    or through its users.
 
     All names are relative to that directory. `read` returns a file's content. A directory of users has the files that
     it has in any of `homes`, or will have with the `new` ones.
@@ -88,7 +92,8 @@ def named_files(
         paths, users = [*paths, *listed], users / "users.yaml"
     paths += [users.parent / file for name in inside([users]) for file in _password_files(read(name) or b"")]
     paths += [companion for path in paths if path.name for companion in companions(path)]
-    return {name for name in (*inside(paths), UNIT) if read(name) is not None}
+    backups = () if read(BACKUP_LOGIN) is None else (BACKUP_LOGIN, *BACKUP_UNITS)
+    return {name for name in (*inside(paths), UNIT, *backups) if read(name) is not None}
 
 
 def inside(paths: Iterable[Path]) -> set[str]:

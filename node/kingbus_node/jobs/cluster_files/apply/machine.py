@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, USERS, write_private
-from kingbus_node.jobs.cluster_files.layout import INSTALLED, UNIT
+from kingbus_node.jobs.cluster_files.layout import BACKUP_TIMER, BACKUP_UNITS, INSTALLED, UNIT
 
 REPLACED: Final = Path(f"{INSTALLED}.replaced")
 UNDO: Final = (
@@ -160,8 +160,14 @@ done"""
         lines += [f"sync {_STAGE} {_paths(_STAGE, names)}"]
         for name in sorted(names, key=lambda name: (name == CONFIGURATION, Path(name).name == USERS, name)):
             lines += [f"mv -f {_paths(_STAGE, [name])} {_path(name)}"]
+        if BACKUP_TIMER in removed:
+            lines += [f"systemctl disable --now {BACKUP_TIMER}"]
         lines += [f"rm -f {' '.join(map(_path, removed))}", f"rm -rf {_STAGE}"]
         lines += [f"sync {INSTALLED} {_paths(INSTALLED, parents)}"]  # the caller may now revoke an old password
+        if any(unit in names or unit in removed for unit in BACKUP_UNITS):
+            lines += ["systemctl daemon-reload"]
+        if any(unit in names for unit in BACKUP_UNITS):
+            lines += [f"systemctl enable {BACKUP_TIMER}", f"systemctl restart {BACKUP_TIMER}"]
         self._run("\n".join(lines))
 
     def start(self) -> None:
@@ -217,7 +223,7 @@ def _log_in_and_run(arguments: Sequence[str], timeout: float) -> subprocess.Comp
 
 
 def _path(name: str) -> str:
-    return _paths(_UNITS if name == UNIT else INSTALLED, [name])
+    return _paths(_UNITS if name in (UNIT, *BACKUP_UNITS) else INSTALLED, [name])
 
 
 def _paths(directory: Path, names: Iterable[str]) -> str:

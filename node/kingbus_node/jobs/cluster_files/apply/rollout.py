@@ -33,7 +33,7 @@ from kingbus_node.jobs.cluster_files.apply.restarts import RollingRestart
 from kingbus_node.jobs.cluster_files.check import check_node_file
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, ClusterFiles, locked
 from kingbus_node.jobs.cluster_files.setup import haproxy, scripts
-from kingbus_node.jobs.cluster_files.setup.hosts import is_this_machine
+from kingbus_node.jobs.cluster_files.setup.hosts import add_backup_units, is_this_machine
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.rotating import is_companion
 from kingbus_node.util.waiting import polling
@@ -93,6 +93,8 @@ class Rollout:
         with locked(directory):
             rollout = cls(ClusterFiles(directory), observer, options or RolloutOptions())
             rollout.files.refuse_conflicts()
+            if rollout.files.hosts and rollout.files.read(Path(layout.BACKUP_LOGIN)) is not None:
+                add_backup_units(rollout.files)  # the directory of an earlier release lacks them
             rollout._find_nodes(client)
             check_failover_ends_at_source(rollout._everyone, is_released_script=rollout._options.from_script)
             rollout._inspect()

@@ -29,7 +29,7 @@ from kingbus_node.jobs.cluster_files.files import (
     known_hosts,
     write_private,
 )
-from kingbus_node.jobs.cluster_files.layout import CERTIFICATES, PEER, UNIT
+from kingbus_node.jobs.cluster_files.layout import BACKUP_UNITS, CERTIFICATES, PEER, UNIT
 from kingbus_node.jobs.cluster_files.yaml_edit import edited_yaml, to_yaml
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
 
@@ -75,8 +75,17 @@ def for_hosts(port: int, settings: Mapping[str, Mapping[str, object]], written: 
         "admin": {"token_file": "token", "tls": _tls(certificates.SERVER_CERTIFICATE, certificates.SERVER_KEY)},
     }
     merged = {name: {**settings.get(name, {}), **installed.get(name, {})} for name in (*installed, *settings)}
-    unit = files("kingbus_node.jobs.cluster_files.setup").joinpath(UNIT).read_bytes()
-    return SharedSettings(port, merged, {"token": secrets.token_urlsafe(24).encode(), **written, UNIT: unit})
+    return SharedSettings(port, merged, {"token": secrets.token_urlsafe(24).encode(), **written, UNIT: _unit(UNIT)})
+
+
+def add_backup_units(cluster: ClusterFiles) -> None:
+    """Add the units of scheduled backups, unless the directory has them: people edit them."""
+    for name in BACKUP_UNITS:
+        cluster.add(Path(name), _unit(name))
+
+
+def _unit(name: str) -> bytes:
+    return files("kingbus_node.jobs.cluster_files.setup").joinpath(name).read_bytes()
 
 
 def _tls(certificate: str, key: str) -> dict[str, str]:
