@@ -338,6 +338,18 @@ def test_special_tables_load(pair: Pair) -> None:
             pair.copy_over()
 
 
+def test_table_with_only_latin1_text_keeps_every_byte(pair: Pair) -> None:
+    every_byte = f"X'{bytes(range(256)).hex()}'"
+    document = "INT" if pair.is_mariadb else "JSON"
+    pair.run(
+        f"CREATE TABLE t (a VARCHAR(256), b LONGTEXT, c BLOB, e ENUM('é'), j {document}) CHARACTER SET latin1",
+        f"INSERT INTO t VALUES ({every_byte}, a, a, 1, NULL), ('Ã©', NULL, NULL, NULL, NULL), "
+        f"""({every_byte}, REPEAT(a, 5000), a, 1, '"é"')""",
+    )
+    pair.copy_over()
+    pair.assert_same("SELECT HEX(a), CRC32(b), c, e, j FROM t")
+
+
 def test_limits_for_applications_do_not_apply(pair: Pair) -> None:
     pair.run(
         "CREATE TABLE a (id INT PRIMARY KEY, v CHAR(200))",

@@ -6,6 +6,7 @@ for each quotation mark, and `finish` escapes many rows at once.
 
 from __future__ import annotations
 
+import codecs
 import secrets
 from typing import Final
 
@@ -34,20 +35,22 @@ _BY_NUMBER: Final = frozenset({"bit", "enum", "set"})  # two members of an ENUM 
 _TIMES: Final = frozenset({"date", "time", "datetime", "timestamp"})
 _OWN_TEXT_FORM: Final = frozenset({"uuid", "inet4", "inet6"})  # MariaDB would take bytes for their stored form
 _UTF8: Final = frozenset({"utf8", "utf8mb3", "utf8mb4"})
+_LATIN1: Final = "".join(bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(256))
+"""The servers' latin1 is cp1252, with control characters in its five gaps."""
 
 
-def literal(column: TableColumn, dialect: Dialect, value: str = "") -> str:
+def literal(column: TableColumn, dialect: Dialect, value: str = "", *, keep_latin1: bool = False) -> str:
     """Return an expression for the literal of a column's value, or of the expression `value` of the same type.
 
     Its result needs `finish`. It is NULL, rather than the word, if it would exceed max_allowed_packet. MySQL's JSON is
-    not handled here: see `json_values`.
+    not handled here: see `json_values`. With `keep_latin1`, such text also needs `from_latin1`.
     """
     value, kind = value or column.quoted_name, column.type
     if kind in _NUMBERS:
         spelled = f"CONCAT({value})"
     elif kind in _BY_NUMBER:
         spelled = f"CONCAT(CAST({value} AS UNSIGNED))"
-    elif kind in _TIMES or column.charset in _UTF8:
+    elif kind in _TIMES or column.charset in _UTF8 or (keep_latin1 and column.charset == "latin1"):
         spelled = _quoted(value)
     elif kind == "double":
         # Quoted, because the number -0 is 0. MySQL 8 cuts a DOUBLE to 22 characters, except as JSON.
@@ -74,6 +77,11 @@ def hex_literal(value: str) -> str:
 def finish(literals: bytes) -> bytes:
     """Turn results of `literal`, with any punctuation between them, into SQL."""
     return _escape(literals).replace(_MARK.encode(), b"'")
+
+
+def from_latin1(text: bytes) -> bytes:
+    """Convert text to UTF-8. A server takes longer for that than for reading and spelling the rows."""
+    return text if text.isascii() else codecs.charmap_decode(text, "strict", _LATIN1)[0].encode()
 
 
 def quote_bytes(text: bytes) -> bytes:

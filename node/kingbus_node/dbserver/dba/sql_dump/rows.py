@@ -14,7 +14,7 @@ from kingbus_node.dbserver.client.raw_result import RawResult
 from kingbus_node.dbserver.columns import HIDDEN_PERIOD, TableColumn
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.sql_dump import json_values
-from kingbus_node.dbserver.dba.sql_dump.literals import GAP, GEOMETRIES, finish, literal, quote_bytes
+from kingbus_node.dbserver.dba.sql_dump.literals import GAP, GEOMETRIES, finish, from_latin1, literal, quote_bytes
 from kingbus_node.dbserver.dba.sql_dump.session import UTC, DumpSession, to_bytes
 from kingbus_node.dbserver.dba.sql_dump.tables import Table
 from kingbus_node.dbserver.dba.sql_dump.time_zones import candidate_zones, zone_name
@@ -55,6 +55,7 @@ class RowWriter:
         large = [column for column in columns if column.type in _MAX_LENGTHS]
         self._max_inline = min(session.max_packet, _MIN_PACKET) // (_GROWTH * max(1, len(large)))
         self._apart = [column for column in large if _MAX_LENGTHS[column.type] > self._max_inline]
+        self._is_latin1 = {column.charset for column in columns} - {"binary"} == {"latin1"}
         literals = ", ',', ".join(map(self._literal_or_gap, columns))
         # The first argument makes the result binary, so that no column is converted to another's character set.
         self._row = f"CONCAT(CAST('' AS BINARY), {literals})" if columns else "''"
@@ -91,7 +92,7 @@ class RowWriter:
         result = self._select()
         while True:
             if rows := result.read_short_rows():
-                yield from self._add(finish(_BETWEEN_ROWS.join(rows)), len(rows))
+                yield from self._add(self._finish(_BETWEEN_ROWS.join(rows)), len(rows))
             if not result.next_row():
                 break
             yield from self._read_row(result)
@@ -151,7 +152,7 @@ class RowWriter:
     def _literal_or_gap(self, column: TableColumn) -> str:
         if column.type == "json":
             return f"IF({column.quoted_name} IS NULL, 'NULL', '{GAP}')"
-        spelled = literal(column, self._session.dialect)
+        spelled = literal(column, self._session.dialect, keep_latin1=self._is_latin1)
         if column in self._apart:
             return f"IF(LENGTH({column.quoted_name}) > {self._max_inline}, '{GAP}', {spelled})"
         return spelled
@@ -185,7 +186,7 @@ class RowWriter:
             yield from _set_variables(pieces, length, variables)
             joined = b"CONCAT(%b)" % b",".join(variables[first:])
             fillings.append(b"CONVERT(%b USING utf8mb4)" % joined if is_json else joined)
-        row = finish(row)
+        row = self._finish(row)
         if fillings:
             parts = zip(row.split(GAP.encode()), [*fillings, b""], strict=True)
             row = b"".join(part + filling for part, filling in parts)
@@ -193,6 +194,9 @@ class RowWriter:
         if variables:
             yield from self._flush()
             yield b"SET %b;\n" % b", ".join(b"%b = NULL" % name for name in variables)
+
+    def _finish(self, rows: bytes) -> bytes:
+        return finish(from_latin1(rows) if self._is_latin1 else rows)
 
     def _add(self, rows: bytes, count: int) -> Iterator[bytes]:
         size = len(rows) + len(_BETWEEN_ROWS)
