@@ -28,6 +28,7 @@ from kingbus_node.cli.output import Format, output_option, print_result
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import whole_file
+from kingbus_node.util.startup import loading_modules
 
 if TYPE_CHECKING:
     from kingbus_node.dbserver.dba.observer import Observer
@@ -122,7 +123,7 @@ def restore(
         raise click.UsageError("give only one of --into and --sql")
     if sql is not None and os.path.lexists(sql):
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
-    with needs_node_extra():
+    with needs_node_extra(), loading_modules():
         from kingbus_node.cli.restore_into import print_plan, print_restore
         from kingbus_node.jobs.recovery.restore.job import (
             RestoreServerRequest,

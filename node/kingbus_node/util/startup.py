@@ -9,8 +9,10 @@ import resource
 from collections.abc import Iterator
 from typing import Final
 
+_M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _LARGE: Final = 1 << 20
+_DEFAULT_TRIM: Final = 128 << 10
 
 
 def free_large_buffers() -> None:
@@ -19,10 +21,25 @@ def free_large_buffers() -> None:
     By default, glibc soon keeps buffers of up to 32 MiB for the thread that used them, so that the peaks of all threads
     add up. A C library without ``mallopt`` is left as it is.
     """
+    _set_thresholds(_LARGE, _DEFAULT_TRIM)
+
+
+@contextlib.contextmanager
+def reusing_buffers(size: int) -> Iterator[None]:
+    """Reuse buffers below `size` bytes in the block, which saves their page faults. Then `free_large_buffers`."""
+    _set_thresholds(size, 2 * size)
+    try:
+        yield
+    finally:
+        free_large_buffers()
+
+
+def _set_thresholds(mmap: int, trim: int) -> None:
     import ctypes  # slow to import, and every command loads this module
 
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
-        mallopt(_M_MMAP_THRESHOLD, _LARGE)
+        mallopt(_M_MMAP_THRESHOLD, mmap)
+        mallopt(_M_TRIM_THRESHOLD, trim)
 
 
 def limit_blas_threads() -> None:

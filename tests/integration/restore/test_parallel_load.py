@@ -29,6 +29,7 @@ from kingbus_node.util.addresses import Address
 TAKEN = 1_700_000_000
 ROWS = 1500
 NOTE = "CONCAT(MD5(n), ';\\n''\\\\ é', REPEAT('x', 60))"
+MOSTLY_ASCII = "CONCAT(MD5(n), '\\0\\n''\\\\~', IF(n = 700, 'é€', ''))"
 TABLES = {
     "numbers": ("(n INT PRIMARY KEY)", ""),
     "orders": (
@@ -46,6 +47,15 @@ TABLES = {
     "legacy": ("(id INT PRIMARY KEY, note TEXT) ENGINE = MyISAM", f"SELECT CRC32(n) DIV 2, {NOTE}"),
     "files": ("(id INT PRIMARY KEY, data LONGBLOB)", "SELECT n, REPEAT(MD5(n), IF(n = 700, 70000, 3))"),
     "days": ("(id INT PRIMARY KEY, at TIMESTAMP NULL, note TEXT, day DATE AS (DATE(at)) STORED)", ""),
+    # Only some of their INSERTs are in ASCII.
+    "western": (
+        "(id INT PRIMARY KEY, note TEXT, kind ENUM('a', 'b'), at DATE, data BLOB) CHARSET latin1",
+        f"SELECT n, {MOSTLY_ASCII}, 'b', '2020-02-29', UNHEX(MD5(n))",
+    ),
+    "worldwide": (
+        "(id INT PRIMARY KEY, note TEXT, wide TEXT CHARSET utf16, doc /*!50708 JSON */ /*M! TEXT */) CHARSET utf8mb4",
+        f"SELECT n, {MOSTLY_ASCII}, {MOSTLY_ASCII}, JSON_ARRAY({MOSTLY_ASCII}, 1.5e0)",
+    ),
     "seen": ("(id INT)", ""),
 }
 OTHER_RELEASES = [pytest.param(name, marks=pytest.mark.long) for name in ("mysql-5.7", "mysql-9.7", "mariadb-11.8")]

@@ -18,7 +18,8 @@ DUMP = (
 @pytest.mark.parametrize("size", [1, 7, 64, len(DUMP)])
 def test_each_histogram_is_built_once_in_its_database(size: int) -> None:
     found, session = histograms.Histograms(), mock.Mock()
-    assert b"".join(found.collect(DUMP[at : at + size] for at in range(0, len(DUMP), size))) == DUMP
+    for at in range(0, len(DUMP), size):
+        found.read(DUMP[at : at + size])
     with mock.patch.object(histograms, "read_position", return_value=""):
         found.build(session)
     assert [call.args[1] for call in session.run.call_args_list] == [

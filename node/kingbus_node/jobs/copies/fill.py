@@ -248,8 +248,7 @@ def _load(
         session.keep_alive()
 
     def load() -> None:
-        chunks = histograms.collect(dump.chunks())
-        report.differences = load_dump(session, client, chunks, dump.taken, tick, connections)
+        report.differences = load_dump(session, client, dump.chunks(), dump.taken, tick, connections, histograms.read)
         if own is not None:
             report.kept_extensions = register_again(session, own.extensions)
             # On a provider's server, the accounts that may change settings and replication are all its own.

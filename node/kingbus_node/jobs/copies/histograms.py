@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterable, Iterator
 from typing import Final
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -28,19 +27,17 @@ class Histograms:
 
     def __init__(self) -> None:
         self._statements: list[str] = []
+        self._database = self._rest = b""
 
-    def collect(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the chunks of a dump unchanged, and note its histograms."""
-        database, rest = b"", b""
-        for chunk in chunks:
-            text, end = rest + chunk, 0
-            for line in _LINE.finditer(text):
-                database, end = line["database"] or database, line.end()
-                if line["table"] and database:
-                    statement = b"ANALYZE LOCAL TABLE %b.%b %b" % (database, line["table"], line["clause"])
-                    self._statements.append(statement.decode(errors="surrogateescape"))
-            rest = text[max(end, len(text) - _LONGEST_LINE) :]
-            yield chunk
+    def read(self, sql: bytes) -> None:
+        """Note the histograms in a dump's next bytes. Whole INSERTs may be left out."""
+        text, end = self._rest + sql, 0
+        for line in _LINE.finditer(text):
+            self._database, end = line["database"] or self._database, line.end()
+            if line["table"] and self._database:
+                statement = b"ANALYZE LOCAL TABLE %b.%b %b" % (self._database, line["table"], line["clause"])
+                self._statements.append(statement.decode(errors="surrogateescape"))
+        self._rest = text[max(end, len(text) - _LONGEST_LINE) :]
 
     def build(self, session: DbaSession) -> None:
         """Build them on the server that has loaded the dump. Its accounts must not be in effect yet, because read_only

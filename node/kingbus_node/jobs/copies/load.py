@@ -19,6 +19,7 @@ from kingbus_node.jobs.copies.loading.parallel import ParallelLoad
 from kingbus_node.jobs.copies.loading.pieces import DumpPiece, PieceKind, read_pieces
 from kingbus_node.jobs.copies.loading.refusals import Refusals
 from kingbus_node.jobs.copies.loading.runner import running_client
+from kingbus_node.util.startup import reusing_buffers
 
 SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", "slow_query_log")
 """Global variables that a dump changes, and changes back only at its end."""
@@ -27,6 +28,7 @@ _SETS_GTIDS: Final = re.compile(rb"^SET (?:@@GLOBAL\.GTID_PURGED|GLOBAL gtid_sla
 LOAD_LOCK: Final = "kingbus_load"
 _FURTHER_LOCKS: Final = tuple(f"{LOAD_LOCK}_{number}" for number in range(MAX_CONNECTIONS))
 """Each connection of a load holds a lock, by which the next run finds it."""
+_BUFFERS: Final = 3 << 20  # bytes: more than a chunk with the start of an INSERT before it
 _ROW_LOCK_WAIT: Final = 3600  # seconds. Only the load's other statements hold row locks
 
 
@@ -49,6 +51,7 @@ def load_dump(
     taken: float | None,
     tick: Callable[[int], None],
     connections: int = 0,
+    watch: Callable[[bytes], None] = lambda _: None,
 ) -> list[str]:
     """Load a dump outside the binlog; the caller then sets its GTIDs. `session` must hold its lock. Return the
     objects and rows that the server has refused. Raises OperationError, and what `chunks` raises.
@@ -56,6 +59,7 @@ def load_dump(
     `taken`: the dump's Unix time, if known.
     `tick` is called often, with the number of bytes read, and may raise an exception to end the load.
     `connections`: how many may insert rows at once; 0 for the default. With 1, the client runs all of the dump.
+    `watch` gets the dump in order, without most of its rows.
     """
     locks, read = _FURTHER_LOCKS[: connections or DEFAULT_CONNECTIONS], 0
 
@@ -70,6 +74,12 @@ def load_dump(
             yield chunk
             read += len(chunk)
 
+    def pieces() -> Iterator[DumpPiece]:
+        for piece in read_pieces(counted()):
+            if piece.kind is not PieceKind.ROWS:
+                watch(piece.text)
+            yield piece
+
     def connect() -> None:
         try:
             for lock in locks:
@@ -80,15 +90,15 @@ def load_dump(
     refusals = Refusals()
     further = LoadConnections(f"could not load the dump into {session.address}", check)
     try:
-        with running_client(session, client, check, refusals) as program:
+        with reusing_buffers(_BUFFERS), running_client(session, client, check, refusals) as program:
             program.run(DumpPiece(PieceKind.SETTING, f"{_preamble(session, LOAD_LOCK, taken)};\n".encode()))
             if len(locks) == 1:
-                for piece in read_pieces(counted()):
+                for piece in pieces():
                     program.run(piece)
                 program.finish()
             else:
                 load = ParallelLoad(program, further, connect, session.variables())
-                for piece in read_pieces(counted()):
+                for piece in pieces():
                     load.add(piece)
                 load.finish()
     finally:

@@ -36,6 +36,7 @@ _INSERT_SETTINGS: Final = (
 _SET: Final = "SET /*!50700 explicit_defaults_for_timestamp = 1, */ /*M!101001 explicit_defaults_for_timestamp = 1, */"
 """Without that, ALTER TABLE may give a TIMESTAMP a default. Older servers have no such session variable."""
 _BY_A_TOOL: Final = re.compile(rb"^(?:-- (?:MySQL|MariaDB) dump |/\*!40101 SET @OLD_CHARACTER_SET_CLIENT=)", re.M)
+_READS_UTF8: Final = b"character_set_client = 'utf8"
 _INTERRUPTED: Final = (1317, 1927)  # ER_QUERY_INTERRUPTED, and MariaDB's ER_CONNECTION_KILLED
 _MIN_ROWS: Final = 16 << 10  # bytes of a table's only INSERT, below which handing it over saves nothing
 _LATE_KEYS_FROM: Final = 512 << 10  # bytes of rows
@@ -123,13 +124,15 @@ class ParallelLoad:
         if not self._connections.count:
             return False
         self._leave_out(piece)
-        setup = (self._await_client(), to_bytes(f"USE {quote_name(piece.database)}"))
+        setup: tuple[bytes, ...] = (self._await_client(), to_bytes(f"USE {quote_name(piece.database)}"))
         if table.plan.late_keys and table.keys is None and table.size >= _LATE_KEYS_FROM:
             table.keys = _LateKeys(piece.table, table.plan)
             # With the checks on, the server keeps an index that another table's foreign key needs.
             self._connections.submit(TableJob(table.name, (*setup, b"SET foreign_key_checks = 1"), table.keys.drop))
         # MariaDB locks an empty table for its first INSERT.
         is_alone, table.setup = not (table.plan.any_order and table.setup), setup
+        if table.plan.ascii_setting and _READS_UTF8 in setup[0] and piece.database.isascii() and piece.text.isascii():
+            setup += (table.plan.ascii_setting,)
         self._connections.submit(TableJob(table.name, setup, self._client.inserter(piece), len(piece.text), is_alone))
         return True
 

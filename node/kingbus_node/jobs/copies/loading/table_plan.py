@@ -18,12 +18,14 @@ _DEPENDS_ON_ORDER: Final = frozenset({"fulltext", "spatial", "vector", "hash", "
 class TablePlan:
     """`is_innodb`: otherwise its rows stay in the dump's own session. `any_order`: the order in which they are inserted
     makes no difference. `late_keys`: the names and definitions of the indexes that may be built after them.
+    `ascii_setting`: a statement after which an INSERT in ASCII stores the same with less work, if there is one.
     """
 
     is_innodb: bool
     any_order: bool
     has_foreign_keys: bool
     late_keys: tuple[tuple[bytes, bytes], ...]
+    ascii_setting: bytes
 
     @classmethod
     def of(cls, statement: bytes) -> Self:
@@ -38,7 +40,19 @@ class TablePlan:
             any_order=is_ordinary and has_primary_key,  # without one, rows are numbered as they come
             has_foreign_keys="references" in table.words,
             late_keys=_late_keys(table) if is_ordinary and _survives_alter(table) else (),
+            ascii_setting=_ascii_setting(table) if is_ordinary else b"",
         )
+
+
+def _ascii_setting(table: CreateTable) -> bytes:
+    """A server parses a character set of single bytes faster, and need not convert it for columns that have it too.
+    An expression may depend on the session's character set, so a table with one is left alone.
+    """
+    has_expressions = "check" in table.words or any(clause.expressions for clause in table.clauses)
+    if has_expressions or table.partitioning or not _survives_alter(table):
+        return b""
+    is_latin1 = all(column.charset in ("latin1", "binary") and column.type != "json" for column in table.columns)
+    return b"SET character_set_client = latin1" + (b", character_set_connection = latin1" if is_latin1 else b"")
 
 
 def _survives_alter(table: CreateTable) -> bool:
