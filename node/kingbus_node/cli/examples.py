@@ -9,13 +9,13 @@ import click
 EXAMPLES: Final = """
 kingbus archive status
 kingbus archive verify --config /etc/kingbus/kingbus.yaml
-kingbus archive verify --time 2d
+kingbus archive verify --config /etc/kingbus/kingbus.yaml --time 2d
 kingbus backup create
 kingbus backup create --config /etc/kingbus/kingbus.yaml --from db2:3306
 kingbus backup fetch 20261215T020000.118Z-5f0c3a --config /etc/kingbus/kingbus.yaml --file backup.sql
 kingbus backup list --config /etc/kingbus/kingbus.yaml
 kingbus backup prune --config /etc/kingbus/kingbus.yaml --keep 7
-kingbus backup prune --keep 7 --binlogs --dry-run
+kingbus backup prune --config /etc/kingbus/kingbus.yaml --keep 7 --binlogs --dry-run
 kingbus backup scheduled --config /etc/kingbus/kingbus.yaml --keep 7
 kingbus backup verify --config /etc/kingbus/kingbus.yaml --into spare:3306
 kingbus binlogs events binlog.000042 --from 4711 --limit 20 --rows

@@ -20,6 +20,7 @@ def last_object(
     found = None
     while low <= high:
         middle = index = (low + high) // 2
+        obj, verdict = None, None
         for _ in range(_PROBES):
             obj = catalog.readable(index)
             verdict = None if obj is None else is_before(obj)
