@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import compileall
+import shutil
 import statistics
 import time
 from collections import defaultdict
@@ -29,6 +31,7 @@ from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
 from support.tools import percona
 
+import kingbus_node
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
 from kingbus_node.demo.servers.instance import Options, Server
@@ -37,6 +40,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caug
 _MYSQL = SOURCE[Flavor.MYSQL]
 _DIRECTORY = "a directory"
 _TABLES_PER_DATABASE = 100
+_SYSBENCH_ROW = 200  # bytes
 _QUICK_DDL: Options = {
     **BULK,
     "innodb-file-per-table": "OFF",
@@ -57,6 +61,34 @@ def backup(pool: Pool, store: ObjectStore, log: Report, gigabytes: float, rounds
     replica = pool.server(_MYSQL, BULK)
     _time_restore(dba, replica, f"{gigabytes:g} GB")
     _time_verify(dba, source, node, replica, log, f"{gigabytes:g} GB", rounds)
+
+
+def dump(pool: Pool, _store: ObjectStore, log: Report, megabytes: int, rounds: int) -> None:
+    """Time a backup of four sysbench tables on MariaDB, fingerprints included, against mydumper and then zstd."""
+    if missing := [name for name in ("sysbench", "mydumper") if not shutil.which(name)]:
+        log(f"dump is not measured: install {' and '.join(missing)}")
+        return
+    compileall.compile_dir(kingbus_node.__path__[0], quiet=1)  # as pip does, even with PYTHONDONTWRITEBYTECODE
+    source = pool.server(SOURCE[Flavor.MARIADB], {"innodb-buffer-pool-size": "1G", "innodb-log-file-size": "512M"})
+    source.sql("CREATE DATABASE sbtest")
+    time_pipeline(
+        f"sysbench oltp_insert --mysql-host=127.0.0.1 --mysql-port={source.port} --mysql-user=root --tables=4 "
+        f"--threads=2 --table-size={megabytes * 1_000_000 // 4 // _SYSBENCH_ROW} prepare > /dev/null"
+    )
+    source.sql("RESET MASTER")
+    _, dba = start_archiving(pool, source, new_directory(pool))
+    files, baseline, runs = pool.directory / "mydumper", [], []
+    mydumper = f"mydumper -h 127.0.0.1 -P {source.port} -u root -B sbtest -t 4 -o {files}"
+    for _ in range(rounds):
+        settle()
+        baseline.append(time_pipeline(f"{mydumper} && cat {files}/* | zstd -q -T2 > {files}.zst"))
+        shutil.rmtree(files)
+        settle()
+        runs.append(measure(dba, backup_arguments(source)))
+    took, theirs = statistics.median(run.seconds for run in runs), statistics.median(baseline)
+    value = f"{took:.1f} s, mydumper and zstd {theirs:.1f} s"
+    figure(f"backup of {megabytes} MB of sysbench tables", value, took / theirs, 1.4, "x", at_least=False)
+    memory_figure("backup create", _largest(runs))
 
 
 def tables(pool: Pool, _store: ObjectStore, log: Report, count: int) -> None:
