@@ -16,6 +16,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from enum import StrEnum
+from functools import partial
 from typing import Final, Self
 
 from pymysql.constants import ER
@@ -43,6 +44,7 @@ from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, 
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.open_tables import await_flushable
+from kingbus_node.jobs.copies.dump_ranges import split_table
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.dump_watch import DumpWatch, find_binlog_obstacle
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS
@@ -167,8 +169,8 @@ class Dump:
     def chunks(self, size: int) -> Iterator[bytes]:
         """Yield the SQL in chunks of up to `size` bytes. It is right only if the iterator ends without an error."""
         try:
-            names, range_bytes = self._watch.names, self._readers.range_bytes
-            script = DumpScript(self._session, self._open_session, self._managed, names, range_bytes)
+            split = partial(split_table, self._session, size=self._readers.range_bytes)
+            script = DumpScript(self._session, self._open_session, self._managed, self._watch.names, split)
             yield from _in_chunks(self._watched(script), size)
             fingerprints = self._fingerprinting.result()
         except _SpoiltError:
@@ -245,6 +247,7 @@ class Dump:
         return read_data_position(connection) != self.gtids or self._read_position(connection) != self.position
 
     def _connect(self) -> ServerConnection:
+        refusal = Disconnected()
         for _ in polling(_CLOSE_WAIT, _RETRY_DELAY):
             try:
                 connection = self._login.connect(self._address)

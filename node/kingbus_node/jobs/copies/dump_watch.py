@@ -108,6 +108,7 @@ class DumpWatch:
     ) -> str | None:
         if self._position is None:
             return None
+        problem = "it cannot be read"
         for _ in polling(_BINLOG_WAIT, 0.1):
             try:
                 with contextlib.closing(connect()) as connection:
@@ -116,7 +117,7 @@ class DumpWatch:
                             if spoils_dump(statement, self.names, self.finished):
                                 return f"this statement was run: {abridge(statement)}"
             except (ServerError, BinlogError) as error:
-                problem = str(error)
+                problem = str(error) or problem
                 if not isinstance(error, Disconnected):
                     break
                 if not is_last:

@@ -2,5 +2,5 @@
 
 The servers' dump tools cannot be made to: they obey ``sql_select_limit``, round numbers, convert text, and order views
 by name. `script` puts a dump together. In `rows`, the server itself spells the values, as `literals` tells it to.
-`ranges` cuts large tables, and `readers` reads them over several connections.
+`readers` reads the rows over several connections.
 """

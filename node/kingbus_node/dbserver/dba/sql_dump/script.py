@@ -16,7 +16,6 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
 from kingbus_node.dbserver.dba.sql_dump.programs import Program, UnreadableProgramError, list_programs, write_program
-from kingbus_node.dbserver.dba.sql_dump.ranges import split_table
 from kingbus_node.dbserver.dba.sql_dump.readers import Read
 from kingbus_node.dbserver.dba.sql_dump.rows import RowWriter
 from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession, to_bytes
@@ -67,13 +66,14 @@ class DumpScript:
         connect: Callable[[], DumpSession],
         managed: ManagedCopy | None,
         names: ObjectNames,
-        range_bytes: int,
+        split: Callable[[Table, str], Iterator[str]],
     ) -> None:
         """List the tables and views. `connect` opens another session on the same server. `managed`: the record so far,
         if the server is known to be a provider's. The provider's objects show that too. `names`: the objects that
-        existed at the snapshot. `range_bytes`: see `Readers`.
+        existed at the snapshot. `split` takes a table and its `RowWriter.row_length`, and yields the conditions for
+        `RowWriter.part`.
         """
-        self._session, self._managed, self._names, self._range_bytes = session, managed, names, range_bytes
+        self._session, self._managed, self._names, self._split = session, managed, names, split
         self._counting = threading.Lock()
         self.row_counts: dict[tuple[str, str], int] = {}
         self.warnings: list[str] = []
@@ -214,7 +214,7 @@ class DumpScript:
         writer = RowWriter(self._session, table)
         self._session.release_tables()
         yield to_bytes(before)
-        for keys in split_table(self._session, table, writer.row_length, 0 if condition else self._range_bytes):
+        for keys in [""] if condition else self._split(table, writer.row_length):
             yield partial(self._read_range, table, writer, keys, condition)
         yield to_bytes(after + self._histograms.get((table.database, table.name), ""))
 
