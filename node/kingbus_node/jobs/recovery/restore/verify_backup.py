@@ -68,7 +68,7 @@ def verify_backup(
     config, login, observer = context.archive_config, context.login, context.observer
     with workspace("verify", request.cache_dir, request.server, request.listen) as directory:
         catalog = context.open_archive()
-        listed = await_backups(catalog, upload_wait(config.archive), observer.check_interrupt)
+        listed = await_backups(catalog, upload_wait(config.archive), observer.check_interrupt, request.backup)
         open_restore = partial(Restore, catalog, directory / "binlogs", config.archive.cache)
         chain = choose_chain(catalog, listed, request.backup, open_restore)
         with (
