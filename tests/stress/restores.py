@@ -10,8 +10,11 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import random
+import re
 import signal
+import subprocess
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
@@ -29,10 +32,12 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments, undo_arguments
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import status
+from kingbus_node.demo.waiting import wait_until
 from stress.restore_history import MISTAKEN_TABLE, History, State, differences, read_state, with_only
 
 _BACKUP_EVERY = 7
 _FEWEST_ROWS = 10
+_BEFORE_ORDERS = 2  # small tables that are sure to be complete once a load has created shop.orders
 _MARKS = ("kingbus_differs.", "kingbus_restore.")
 _CHANGED_BY_RESTORE = ("gtid_", "event_scheduler")
 
@@ -60,8 +65,9 @@ class Restores:
         self._archive = store.settings(url=f"s3://binlogs/restores-{flavor}")
         self._source = pool.server(SOURCE[flavor])
         self._history = History(self._source, random.Random(self._rng.random()))
-        dba = Dba(pool.directory / "dba", self._source.binaries, self._archive)
+        self._dba = dba = Dba(pool.directory / "dba", self._source.binaries, self._archive)
         self._commands = Commands(dba, random.Random(self._rng.random()), kills=(1, 1, 2))
+        self._continued = 0
 
     def run(self, rounds: int, report: Report) -> None:
         """Run `rounds` restores. Raise AssertionError or Timeout at the first wrong one."""
@@ -77,19 +83,46 @@ class Restores:
                 report(f"{number + 1}: only {', '.join(tables)}")
                 self._restore(server, point.state, target, tables)
         report("killed: " + ", ".join(f"{count} x {name}" for name, count in sorted(self._commands.kills.items())))
+        report(f"{self._continued} killed loads have continued with their complete tables")
+        assert self._continued or rounds < 3
 
     def _restore(self, server: Server, state: State, target: str, tables: Sequence[str] = ()) -> None:
         """Empty the server, and restore all of `state` or only some tables."""
         _empty(server)
         settings, expected = _settings(server), with_only(tables, state, read_state(server)) if tables else state
         options = [target, *(f"--table={table}" for table in tables)]
+        has_tables = not tables and self._kill_load(server, restore_arguments(server, *options))
         self._commands.run(restore_arguments(server, *options), "restore --table" if tables else "restore")
+        if has_tables:
+            kept = re.findall(r"Continuing the interrupted load: (\d+) of", self._commands.transcript)
+            assert min(map(int, kept), default=0) >= _BEFORE_ORDERS, self._commands.transcript
+            self._continued += 1
         restored = {name: part for name, part in read_state(server).items() if not name.startswith(_MARKS)}
         if tables and server.flavor is Flavor.MARIADB:  # it does not log the transactions that had only other tables
             restored["GTIDs"] = server.value("SELECT @@gtid_slave_pos")
         found = differences(expected, restored) + differences(settings, _settings(server))
         assert not found, "\n".join([*found, self._commands.transcript])
         assert (status(server), server.value("SELECT @@event_scheduler")) == (None, "OFF"), self._commands.transcript
+
+    def _kill_load(self, server: Server, arguments: list[str]) -> bool:
+        """Kill a restore when it has reached a table, and perhaps the server too. Return whether that has left an
+        unfinished load with some complete tables.
+        """
+        table, crashes = self._rng.choice(["orders", "prices", "stock"]), self._rng.random() < 0.5
+        with self._dba.start(arguments, subprocess.DEVNULL, subprocess.DEVNULL) as process:
+            try:
+                wait_until(lambda: _has_table(server, table), 120, f"the load of {table}", interval=0.01)
+            finally:
+                os.kill(process.pid, signal.SIGKILL)
+        self._commands.kills["load SIGKILL"] += 1
+        # The grant tables follow the triggers, and a server cannot start with half of them.
+        if crashes and not server.sql("SHOW TRIGGERS FROM shop"):
+            server.kill()
+            server.start()
+            self._commands.kills["loading server SIGKILL"] += 1
+        if not (_has_table(server, "orders") and server.sql("SHOW DATABASES LIKE 'kingbus_restore'")):
+            return False
+        return json.loads(text(server.value("SELECT json FROM kingbus_restore.journal WHERE id = 2")))["gtids"] is None
 
     def _undo(self, node: NodeProcess) -> None:
         """Make a large mistake, change another column of its rows, and undo it while the clients write."""
@@ -156,6 +189,11 @@ class Restores:
         found = [(change["gtid"], change["rows"]) for change in json.loads(output)]
         assert found == expected, f"{options}: expected {expected}{self._commands.transcript}"
         return found[0][0]
+
+
+def _has_table(server: Server, name: str) -> bool:
+    where = f"table_schema = 'shop' AND table_name = '{name}'"
+    return bool(server.sql(f"SELECT table_name FROM information_schema.tables WHERE {where}"))
 
 
 def _empty(server: Server) -> None:
