@@ -116,8 +116,8 @@ class DirectoryListing(ObjectListing):
             if modified != self._modified and time.monotonic() > self._expires:
                 return False
             if index < self._firsts[-PAGE]:
-                first = self._firsts[bisect_right(self._firsts, index)]  # the oldest objects expire first
-                return (self._root / object_name(self.directory, first)).exists()
+                oldest = self._firsts[bisect_right(self._firsts, index)]  # the oldest objects expire first
+                return (self._root / object_name(self.directory, oldest)).exists()
             newest = object_name(self.directory, self._firsts[-1])
             while (first := self._following(newest)) and (self._root / object_name(self.directory, first)).exists():
                 self._firsts.append(first)

@@ -96,6 +96,8 @@ def test_listing_has_every_object_beyond_the_first_page(store: ObjectStore) -> N
     with ThreadPoolExecutor(4) as threads:
         assert all(threads.map(lambda name: bucket.create(f"backup-parts/{name}", b"x"), names))
     assert sorted(name for name, _ in bucket.names("backup-parts")) == names
+    assert [name for name, _ in bucket.names("backup-parts", "id.0000050")] == names[500:510]
+    assert bucket.count([f"backup-parts/id.{number:08d}" for number in range(5, PAGE + 20)]) == PAGE + 5
 
 
 def test_backup_survives_an_outage_at_each_request(store: ObjectStore, gate: S3Proxy, monkeypatch) -> None:
