@@ -30,6 +30,25 @@ def test_generated_archive_verifies_and_restores(aged, module_pool):
         assert executed_gtids(server) == site.archive.gtids_at(site.archive.end)
 
 
+def test_requests_of_a_plan_a_backup_and_a_search_do_not_grow_with_age(aged, module_pool):
+    empty = module_pool.server(RELEASE)
+
+    def requests(days: int) -> dict[str, int]:
+        with aged(files=days * 24 * HOUR // FILE_SECONDS, backups=days, parts=2000) as site:
+            backups = site.archive.backups
+            newest = site.restore(empty, "--dry-run")
+            middle = site.restore(empty, "--dry-run", "--until", utc(int(backups[days // 2].started) + HOUR))
+            search = site.search_archive(FILE_SECONDS)
+            assert backups[-1].id in newest.output
+            assert backups[days // 2].id in middle.output
+            assert len(json.loads(search.output)) == FILE_SECONDS - 2  # the header and the ROTATE take a second each
+            costs = {"newest": newest, "middle": middle, "search": search, "backup": site.back_up()}
+            return {name: cost.requests.total() for name, cost in costs.items()}
+
+    tenth, year = requests(36), requests(365)
+    assert all(year[name] <= min(200, 2 * tenth[name]) for name in year), (tenth, year)
+
+
 def test_node_from_an_old_archive_downloads_only_what_a_job_reads(aged, tmp_path):
     with aged(files=1200, backups=1) as site:
         archive = site.archive
