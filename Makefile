@@ -247,6 +247,10 @@ bench-undo: venv servers ## binlogs undo of 1,000 rows in 10 MB and 1 GB, and of
 bench-archive: venv servers ## backups, restores, comparisons, and what an archive costs (ARGS="backup tables restore memory --gigabytes 1")
 	PYTHONPATH=tests $(PY) -m bench.archive $(ARGS)
 
+.PHONY: bench-age
+bench-age: venv servers ## requests, CPU and memory on an archive of a year, compared with a tenth of that (ARGS="--help")
+	PYTHONPATH=tests $(PY) -m bench.age $(ARGS)
+
 .PHONY: bench-search
 bench-search: venv servers ## binlogs search, compared with mysqlbinlog -v | grep (ARGS="--megabytes 10000 --memory-only")
 	PYTHONPATH=tests $(PY) -m bench.search $(ARGS)
