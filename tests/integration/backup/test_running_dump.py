@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 from support.servers.chain import SOURCE
@@ -14,6 +15,10 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.sql_dump import readers
 from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
+from kingbus_node.dbserver.facts.logged_statements import read_logged_statements
+from kingbus_node.dbserver.facts.sessions import read_binlog_readers
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_other_readers
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
@@ -164,6 +169,27 @@ def test_ddl_on_a_replica_that_does_not_log_it_fails_the_dump(server: Server, po
         wait_caught_up(server, replica)
         with pytest.raises(OperationError, match=r"ALTER DB was run.*_updates is off"):
             read(dump)
+
+
+def test_dump_reads_no_binlog_unless_ddl_has_run(server: Server, monkeypatch) -> None:
+    monkeypatch.delattr("kingbus_node.jobs.copies.dump_watch.read_logged_statements")
+    with dump_of(server) as dump:
+        server.sql("INSERT INTO shop.cache VALUES (1)")
+        assert b"Dump completed" in read(dump)
+
+
+@pytest.mark.parametrize("release", SOURCE.values())
+def test_failover_does_not_take_the_search_for_ddl_for_another_replica(release: str, pool: Pool) -> None:
+    server = pool.server(release)
+    login, address = Login("root"), Address("127.0.0.1", server.port)
+    with closing(login.connect(address)) as admin:
+        start = read_binlog_end(admin)
+        server.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (v LONGTEXT) ENGINE=MyISAM")
+        server.sql(*["INSERT INTO shop.t VALUES (REPEAT('x', 2000000))"] * 24)  # more than the sockets hold
+        with closing(read_logged_statements(login.connect(address), start, read_binlog_end(admin))) as statements:
+            assert next(statements).text == "CREATE DATABASE shop"
+            assert describe_other_readers(admin, ClusterIdentity()) == ()
+            assert len(read_binlog_readers(admin)) == 1
 
 
 def test_ddl_in_a_purged_binlog_fails_the_dump(pool: Pool) -> None:

@@ -13,6 +13,7 @@ from kingbus_node.binlog.walk import walk_events
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.short_dump import ShortDump, short_dump
 from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.facts.sessions import WATCH_DATABASE
 
 _MAX_OFFSET: Final = 2**32 - 1  # that a dump can ask for, and that an event's header can hold
 _MAX_PAYLOAD: Final = 8 << 20  # bytes. A larger compressed transaction has rows, and the dump may have cut it
@@ -26,6 +27,7 @@ def read_logged_statements(connection: ServerConnection, start: FilePosition, en
     """
     if not end.reaches(start) or max(start.offset, end.offset) > _MAX_OFFSET:
         raise Refused(f"cannot read the binlog from {start} to {end}")
+    connection.query(f"USE {WATCH_DATABASE}")
     with short_dump(connection, start) as dump:
         for event in walk_events(_statement_events(dump, end), STATEMENT_EVENTS):
             yield Statement.read(event.reader)

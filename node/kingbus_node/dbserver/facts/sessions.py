@@ -11,6 +11,10 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
 
+WATCH_DATABASE: Final = "performance_schema"
+"""The default database of a binlog dump with which a backup looks for DDL. Unlike a named lock, this mark shows in the
+same row as the dump, and every server allows it.
+"""
 _SHOWN_BYTES: Final = 96  # of a statement that SHOW PROCESSLIST cuts at 100, perhaps inside a character
 _STATEMENT_START: Final = 16384  # characters, enough for the comments and the WITH clause in front of a verb
 
@@ -26,6 +30,7 @@ class ServerSession:
     seconds: int  # in its current state
     state: str
     statement: str
+    database: str = ""
 
     @property
     def may_be_cut(self) -> bool:
@@ -47,6 +52,7 @@ def read_sessions(server: Queries) -> tuple[ServerSession, ...]:
             seconds=int(row["Time"] or 0),
             state=row["State"] or "",
             statement=row["Info"] or "",
+            database=row.get("db") or "",
         )
         for row in server.table("SHOW PROCESSLIST")
     )

@@ -9,6 +9,7 @@ from typing import Final
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.identity import STRIDE, ServerIdentity
 from kingbus_node.dbserver.facts.sessions import (
+    WATCH_DATABASE,
     ServerSession,
     read_binlog_readers,
     read_registered_replicas,
@@ -62,7 +63,7 @@ def describe_other_readers(server: Queries, cluster: ClusterIdentity) -> tuple[s
 
     Such readers receive unacknowledged transactions, and may acknowledge them.
     """
-    readers = read_binlog_readers(server)
+    readers = _read_consumers(server)
     others = sorted({reader.user for reader in readers} - cluster.accounts) or [
         replica.uuid or f"server_id {replica.server_id}"
         for replica in read_registered_replicas(server)
@@ -71,11 +72,16 @@ def describe_other_readers(server: Queries, cluster: ClusterIdentity) -> tuple[s
     most = 1 if server.dialect.has_server_uuid else _MAX_MARIADB_READERS  # a dump ends the one with the same UUID
     if not others and len(readers) > most:
         time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
-        others = ["an unregistered reader"] if len(read_binlog_readers(server)) > most else []
+        others = ["an unregistered reader"] if len(_read_consumers(server)) > most else []
     if not others:
         return ()
     advice = "point them at this cluster. One that has just left can stay listed for a minute"
     return (f"has other readers of its binlog ({', '.join(others)}): {advice}",)
+
+
+def _read_consumers(server: Queries) -> list[ServerSession]:
+    """Return the binlog readers except those of backups, which keep nothing and acknowledge nothing."""
+    return [reader for reader in read_binlog_readers(server) if reader.database != WATCH_DATABASE]
 
 
 def _is_this_cluster(server: Queries, cluster: ClusterIdentity, replica: ServerIdentity) -> bool:

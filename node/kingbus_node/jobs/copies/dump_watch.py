@@ -4,6 +4,7 @@ InnoDB. Locking them for hours would stall the server.
 A dump has only the objects that existed at its snapshot, so new ones do not matter. The binlog shows the DDL on the
 others, and the tables show writes and unlogged changes. The tables alone would not show that two have swapped names. So
 where the binlog cannot be read, or lacks changes, the server's counts of such statements stand in for it.
+The counts also spare a server on which no DDL runs from sending its binlog.
 """
 
 from __future__ import annotations
@@ -27,15 +28,18 @@ from kingbus_node.dbserver.facts.grants import Grants
 from kingbus_node.dbserver.facts.logged_statements import read_logged_statements
 from kingbus_node.dbserver.facts.object_names import read_object_names
 from kingbus_node.dbserver.facts.variables import read_variables
+from kingbus_node.dbserver.facts.work_in_progress import read_ddl_sessions
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.dump_ddl import abridge, spoils_dump
 from kingbus_node.jobs.copies.dump_source import read_table_states, table_change
 from kingbus_node.util.waiting import polling
 
-_DDL: Final = re.compile(
-    r"Com_(create|alter|drop|rename)_(table|db|sequence|index|view|trigger|procedure|function|event|package.*)"
+_DDL: Final = re.compile(r"Com_((create|alter|drop|rename)_(?!temporary|user|role).*|truncate|optimize|repair)")
+_NEEDS_BINLOG: Final = re.compile(
+    r"(ALTER|RENAME) (TABLE|DB|SEQUENCE)|(CREATE|ALTER) (VIEW|TRIGGER|PROCEDURE|FUNCTION)|\w+ (INDEX|EVENT|PACKAGE.*)"
 )
-_SHOWN_BY_TABLES: Final = re.compile(r"(CREATE|DROP) (TABLE|DB|SEQUENCE)|DROP (VIEW|TRIGGER|PROCEDURE|FUNCTION)")
+"""The kinds of DDL that the tables may not show."""
+_REREAD: Final = 30.0  # seconds, while no further DDL starts. Some servers write each request to their error log
 _REST: Final = 50  # times as long as reading the tables took, before they are read again
 _BINLOG_WAIT: Final = 3.0  # seconds. MySQL shows the end of its binlog before it has synced it, and sends it only then
 
@@ -49,7 +53,9 @@ class DumpWatch:
         self.finished: AbstractSet[TableName] = frozenset()
         """The tables whose rows had all been read before any statement that is still to be checked."""
         began = time.monotonic()
-        self._counts = _read_counts(server)
+        self._counts = self._last_counts = _read_counts(server)
+        self._has_seen_ddl = bool(read_ddl_sessions(server))  # it is counted when it starts, and logged when it ends
+        self._binlog_due = began
         self._tables = read_table_states(server)
         self.names = read_object_names(server)
         """The objects of the dump."""
@@ -76,13 +82,13 @@ class DumpWatch:
         if is_last or time.monotonic() >= self._tables_due:
             with contextlib.closing(connect()) as connection:
                 change = self._find_in_tables(connection)
-        if statement := self._find_in_binlog(connect, finished, is_last=is_last):  # second, to name the cause of that
+        if statement := self._find_in_binlog(connect, finished, is_last=is_last or bool(change)):  # to name the cause
             return statement
         if change or not self._binlog_obstacle:
             return change
         with contextlib.closing(connect()) as connection:
             for kind, count in _read_counts(connection).items():
-                if count != self._counts.get(kind) and not _SHOWN_BY_TABLES.fullmatch(kind):
+                if count != self._counts.get(kind) and _NEEDS_BINLOG.fullmatch(kind):
                     return f"{kind} was run, and the binlog cannot tell on what: {self._binlog_obstacle}"
         return None
 
@@ -112,7 +118,12 @@ class DumpWatch:
         for _ in polling(_BINLOG_WAIT, 0.1):
             try:
                 with contextlib.closing(connect()) as connection:
-                    if (end := read_binlog_end(connection)) != self._position:
+                    end, counts = read_binlog_end(connection), _read_counts(connection)
+                    self._has_seen_ddl |= counts != self._counts
+                    if self._has_seen_ddl and end != self._position:
+                        if not is_last and counts == self._last_counts and time.monotonic() < self._binlog_due:
+                            return None
+                        self._last_counts, self._binlog_due = counts, time.monotonic() + _REREAD
                         for statement in read_logged_statements(connection, self._position, end):
                             if spoils_dump(statement, self.names, self.finished):
                                 return f"this statement was run: {abridge(statement)}"
