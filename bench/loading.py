@@ -35,6 +35,8 @@ from kingbus_node.demo.servers.instance import Options, Server
 
 _MYSQL = SOURCE[Flavor.MYSQL]
 _STOCK: Options = {"innodb-flush-log-at-trx-commit": 1, "sync-binlog": 1, "innodb-buffer-pool-size": "128M"}
+_MARIADB = SOURCE[Flavor.MARIADB]
+_ROOMY: Options = {**_STOCK, "innodb-buffer-pool-size": "1G", "innodb-log-file-size": "512M"}
 _ROW_BYTES = 200
 _TABLES = 20
 _INDEXED_TABLES = 4
@@ -57,6 +59,40 @@ def load(pool: Pool, _store: ObjectStore, log: Report, megabytes: int) -> None:
     with temporary_pool("indexed") as other:
         dba, _ = _back_up(other, _INDEXED_TABLES, megabytes // 4, "ADD KEY (who), ADD KEY (cents)")
         _time_load(other, dba, f"{megabytes // 4} MB in {_INDEXED_TABLES} tables with two indexes each")
+    if shutil.which("myloader") is None:
+        log("myloader is not in PATH, so the comparison with it is left out: install the package mydumper")
+        return
+    with temporary_pool("myloader") as other:
+        _time_against_myloader(other, megabytes)
+
+
+def _time_against_myloader(pool: Pool, megabytes: int) -> None:
+    """Time a whole restore, with its comparison."""
+    source, rows = pool.server(_MARIADB, _ROOMY), megabytes * 1_000_000 // _INDEXED_TABLES // _ROW_BYTES
+    source.sql("SET sql_log_bin = 0", "CREATE DATABASE shop")
+    for number in range(_INDEXED_TABLES):
+        source.sql(
+            "SET sql_log_bin = 0",
+            f"CREATE TABLE shop.t{number} {TABLE} CHARSET utf8mb4",
+            f"INSERT INTO shop.t{number} (who, cents, note) SELECT {row_values(_ROW_BYTES)} FROM shop.seq_1_to_{rows}",
+            f"ALTER TABLE shop.t{number} ADD KEY (cents)",
+        )
+    node, dba = start_archiving(pool, source, new_directory(pool))
+    measure(dba, backup_arguments(source))
+    time_pipeline(f"mydumper -h 127.0.0.1 -P {source.port} -u root -t 4 -B shop -o {dba.directory / 'peer'}")
+    node.stop()
+    _discard(source)
+    server = pool.server(_MARIADB, _ROOMY)
+    settle()
+    peer = time_pipeline(f"myloader -h 127.0.0.1 -P {server.port} -u root -t 4 -d {dba.directory / 'peer'}")
+    assert server.value("SELECT COUNT(*) FROM shop.t0") == rows
+    _discard(server)
+    server = pool.server(_MARIADB, _ROOMY)
+    settle()
+    own = restore_and_compare(dba, server).seconds
+    _discard(server)
+    value = f"{own:.1f} s, myloader {peer:.1f} s"
+    figure(f"restore of {megabytes} MB into MariaDB", value, own / peer, 1.0, "x", at_least=False)
 
 
 def _back_up(pool: Pool, tables: int, megabytes: int, alter: str) -> tuple[Dba, int]:
