@@ -79,6 +79,7 @@ def test_load_continues_after_a_crash_with_the_tables_that_differ_and_skips_the_
     assert server.table("SHOW INDEX FROM shop.legacy")[0]["Comment"] == ""
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_load_of_chosen_tables_continues_and_says_so(shop, server):
     tables = ["shop.b", "shop.keyed", "shop.orders"]
     with ending_at_the_last_moment():
