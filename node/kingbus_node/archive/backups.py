@@ -58,6 +58,7 @@ _T = TypeVar("_T")
 class BackupKind(StrEnum):
     DUMP = "dump"  # SQL that the server's own client can load
     COMMAND = "command"  # the output of any tool
+    CLONE = "clone"  # what a donor of MySQL's clone plugin sent
 
 
 @dataclass(frozen=True, slots=True)
