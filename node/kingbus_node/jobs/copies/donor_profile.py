@@ -1,0 +1,55 @@
+"""What a clone brings along from its donor, and what decides whether a recipient can restart on it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.events import list_events
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.jobs.copies.own_extensions import Extensions, read_extensions
+
+_SAME: Final = (
+    *("version_compile_os", "version_compile_machine", "innodb_page_size", "innodb_data_file_path"),
+    *("lower_case_table_names", "character_set_server", "collation_server", "character_set_filesystem"),
+)
+_ADMINISTRATORS: Final = (
+    "SELECT User, IF(User_attributes->'$.additional_password' IS NULL, plugin, ''), HEX(authentication_string) "
+    "FROM mysql.user WHERE account_locked = 'N' AND (Reload_priv = 'Y' OR @@mandatory_roles <> '' "
+    "OR (User, Host) IN (SELECT TO_USER, TO_HOST FROM mysql.role_edges))"
+)
+
+
+class Administrator(NamedTuple):
+    """An account that may have the privileges to finish the work on a clone."""
+
+    user: str
+    plugin: str  # '' if it has two passwords
+    password_hash: str  # in hex
+
+
+@dataclass(frozen=True, slots=True)
+class DonorProfile:
+    """The facts about a donor that the clone protocol does not send. The field names are stored."""
+
+    settings: Mapping[str, str]  # those that a recipient must share
+    variables: Sequence[str]  # the names of all
+    extensions: Extensions
+    has_events: bool  # that are enabled
+    has_channels: bool
+    administrators: Sequence[Administrator] = field(repr=False)
+
+
+def read_profile(donor: DbaSession) -> DonorProfile:
+    """Read the profile of a server that can clone. Needs SELECT, EVENT and REPLICATION CLIENT. Raises ServerError."""
+    variables = donor.variables()
+    return DonorProfile(
+        settings={name: variables[name] for name in _SAME},
+        variables=list(variables),
+        extensions=read_extensions(donor),
+        has_events=bool(list_events(donor, "STATUS = 'ENABLED'")),
+        has_channels=bool(read_channels(donor)),
+        administrators=[Administrator(*(value or "" for value in row)) for row in donor.query(_ADMINISTRATORS)],
+    )
