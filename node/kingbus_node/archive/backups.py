@@ -39,7 +39,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.dbserver.fingerprints.stored import decode_fingerprints, encode_fingerprints
 
-PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
+PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most; a clone's part ends with its packet
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
 _NEAR_RECORDS: Final = 5
@@ -58,7 +58,7 @@ _T = TypeVar("_T")
 class BackupKind(StrEnum):
     DUMP = "dump"  # SQL that the server's own client can load
     COMMAND = "command"  # the output of any tool
-    CLONE = "clone"  # what a donor of MySQL's clone plugin sent
+    CLONE = "clone"  # what a donor of MySQL's clone plugin sent. Older releases neither load nor count it
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +176,9 @@ class BackupStore:
         if total != backup.bytes:
             raise ObjectError(f"backup {backup.id} has {total} bytes, expected {backup.bytes}")
 
+    def read_first(self, backup: Backup) -> bytes:
+        return b"".join(self._read_parts(backup, "", [0]))
+
     def read_ranges(self, backup: Backup, ranges: Iterable[range]) -> Iterator[tuple[int, bytes]]:
         """Yield the parts that have these byte ranges of a dump with an outline, in order, each with its offset."""
         numbers = sorted({n for span in ranges for n in range(span[0] // PART_BYTES, span[-1] // PART_BYTES + 1)})
@@ -191,10 +194,10 @@ class BackupStore:
     def write_outline(self, backup_id: str, chunks: Iterable[bytes]) -> Written:
         return self.write_parts(backup_id + _OUTLINE, chunks)
 
-    def write_parts(self, backup_id: str, chunks: Iterable[bytes]) -> Written:
-        """Store each chunk, of up to `PART_BYTES`, as a part. The next chunks are read meanwhile."""
+    def write_parts(self, backup_id: str, chunks: Iterable[bytes | memoryview]) -> Written:
+        """Store each chunk, of about `PART_BYTES`, as a part. The next chunks are read meanwhile."""
 
-        def upload(number: int, chunk: bytes) -> tuple[int, int]:
+        def upload(number: int, chunk: bytes | memoryview) -> tuple[int, int]:
             return len(chunk), self.upload(_part_name(backup_id, number), {}, chunk)
 
         written = Written(0, 0, 0)
@@ -300,7 +303,7 @@ class BackupStore:
         except NoObjectError as error:
             raise ObjectError(f"backup {backup.id} is incomplete: {error}") from error
 
-    def upload(self, name: str, about: dict[str, object], body: bytes) -> int:
+    def upload(self, name: str, about: dict[str, object], body: bytes | memoryview) -> int:
         """Store one object, and return its stored size."""
         data = pack_sections({**about, "name": name}, body, self._keys, name, _ZSTD_LEVEL)
         # "It exists" can be the answer to a retry, whose bytes differ by their nonces.

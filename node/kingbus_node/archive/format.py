@@ -164,7 +164,9 @@ def pack(obj: ObjectMetadata, entries: bytes | bytearray, keys: Keys, name: str)
     return pack_sections(about, entries, keys, name)
 
 
-def pack_sections(about: Mapping[str, object], body: bytes | bytearray, keys: Keys, name: str, level: int = 3) -> bytes:
+def pack_sections(
+    about: Mapping[str, object], body: bytes | bytearray | memoryview, keys: Keys, name: str, level: int = 3
+) -> bytes:
     """Compress and encrypt the two sections of an object, and put the header before them."""
     options = {int(zstd.CompressionParameter.compression_level): level, int(zstd.CompressionParameter.checksum_flag): 1}
     parts = [

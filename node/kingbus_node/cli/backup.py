@@ -43,15 +43,46 @@ from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.signals import interruptible
+from kingbus_node.util.units import UnitError, format_size, parse_size
 
 if TYPE_CHECKING:
     from kingbus_node.archive.backups import Backup
     from kingbus_node.archive.usable_backups import ListedBackup
     from kingbus_node.jobs.context import JobContext
+    from kingbus_node.jobs.recovery.backup.create import BackupRequest
     from kingbus_node.jobs.recovery.backup.expiry import Expiry
 
 _AGAIN: Final = "Run the same command again to start over"
+_MIN_RATE: Final = 1_000_000  # below it, the pause after one part would hold up the donor for too long
 
+
+def _parse_rate(_context: click.Context, _option: click.Parameter, text: str | None) -> int:
+    if text is None:
+        return 0
+    try:
+        rate = parse_size(text.removesuffix("/s"))
+    except UnitError as error:
+        raise click.BadParameter(str(error)) from error
+    if rate < _MIN_RATE:
+        raise click.BadParameter(f"expected at least {format_size(_MIN_RATE)}")
+    return rate
+
+
+_method_options = all_of(
+    click.option(
+        "--method",
+        type=click.Choice(["dump", "clone"]),
+        default="dump",
+        show_default=True,
+        help="`clone` stores MySQL's files. It is faster, but only Kingbus restores it, into the same MySQL series.",
+    ),
+    click.option(
+        "--max-rate",
+        metavar="SIZE",
+        callback=_parse_rate,
+        help="The most that a clone reads of the server's files in a second, such as 100MiB. By default, no limit.",
+    ),
+)
 _from_option = click.option(
     "--from",
     "address",
@@ -82,6 +113,7 @@ def _running(job: JobOptions) -> Iterator[JobContext]:
 
 @backup.command()
 @_from_option
+@_method_options
 @click.option(
     "--command",
     metavar="COMMAND",
@@ -94,31 +126,54 @@ def _running(job: JobOptions) -> Iterator[JobContext]:
 @output_option
 @with_client
 @with_job
-def create(job: JobOptions, address: Address | None, command: str | None, connections: int, form: Format) -> None:
+def create(
+    job: JobOptions,
+    address: Address | None,
+    method: str,
+    max_rate: int,
+    command: str | None,
+    connections: int,
+    form: Format,
+) -> None:
     """Dump a server into the archive, with the fingerprints of its tables.
 
     Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL on
     one of its objects, or a write to a table outside InnoDB, stops the command.
 
+    With --method clone, it stores what MySQL's clone plugin sends instead. DDL can go on, but all tables must be
+    InnoDB.
+
     With --from, no running cluster is needed.
     """
+    _create(job, _request(address, method, max_rate, command, connections), form)
+
+
+def _request(
+    address: Address | None, method: str, max_rate: int, command: str | None, connections: int
+) -> BackupRequest:
     if address is None and command is not None:
         raise click.UsageError("--command needs --from, with the server that it backs up")
     if command is not None and connections:
         raise click.UsageError("--connections is for a dump, so it excludes --command")
-    _create(job, address, command, connections, form)
+    if method == "clone" and (command is not None or connections):
+        raise click.UsageError("--method clone excludes --command and --connections")
+    if max_rate and method != "clone":
+        raise click.UsageError("--max-rate needs --method clone")
+    with needs_node_extra():
+        from kingbus_node.jobs.recovery.backup.create import BackupRequest
+    return BackupRequest(address, command, connections, method == "clone", max_rate)
 
 
-def _create(job: JobOptions, address: Address | None, command: str | None, connections: int, form: Format) -> None:
+def _create(job: JobOptions, request: BackupRequest, form: Format) -> None:
     with (
         _running(job) as context,
-        waiting(f"Backing up {address or 'a server'}") as update,
+        waiting(f"Backing up {request.server or 'a server'}") as update,
     ):
-        from kingbus_node.jobs.recovery.backup.create import BackupRequest, create_backup
+        from kingbus_node.jobs.recovery.backup.create import create_backup
 
         result = create_backup(
             context,
-            BackupRequest(address, command, connections),
+            request,
             lambda server, done: update(f"Backing up {server}: {size(done)}"),
         )
     made = result.backup
@@ -329,14 +384,18 @@ def _describe_expiry(expiry: Expiry, verb: str) -> str:
 @click.option("--config", required=True, metavar="FILE", type=FILE, help="The configuration of this host's node.")
 @defaults_file_option
 @_from_option
+@_method_options
 @connections_option
 @_prune_options
 @with_job
-def scheduled(job: JobOptions, address: Address | None, connections: int, keep: int, binlogs: bool) -> None:
+def scheduled(
+    job: JobOptions, address: Address | None, method: str, max_rate: int, connections: int, keep: int, binlogs: bool
+) -> None:
     """Run `create` and then `prune`, if this host's node is the leader.
 
     kingbus-backup.timer runs it on all hosts at the same moment, so the cluster gets one backup.
     """
+    request = _request(address, method, max_rate, None, connections)
     with _running(job):
         from kingbus_node.config.loader import load
         from kingbus_node.jobs.recovery.backup.schedule import find_archive, find_leader, own_client
@@ -348,5 +407,5 @@ def scheduled(job: JobOptions, address: Address | None, connections: int, keep: 
             click.echo(printable(f"The leader is {leader}, whose host takes the backup."))
             return
         job = replace(job, client=client, archive=find_archive(client))
-    _create(job, address, None, connections, "table")
+    _create(job, request, "table")
     _prune(replace(job, client=own_client(config)), keep, "table", binlogs=binlogs)  # the token may be new by now

@@ -538,6 +538,11 @@ class ServerConnection(Queries):
         """Hand the socket to the caller, which speaks the protocol itself from here on."""
         return DumpSocket(self._client.detach(), wakeup, self._client.stream)
 
+    def detach_socket(self) -> socket.socket:
+        """Like `detach`, for a connection without compression whose caller blocks in reads."""
+        assert self._client.stream is None
+        return self._client.detach()
+
     def start_dump(self, command: bytes, wakeup: Wakeup, connect_state: str | None = None) -> DumpSocket:
         """Send the command that starts a dump. The returned object owns the socket, and this connection is closed.
         `connect_state`: where a MariaDB dump by GTID starts, like a replica's gtid_slave_pos.

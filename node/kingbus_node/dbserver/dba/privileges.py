@@ -32,6 +32,7 @@ class Job(Flag):
     DUMP = auto()
     READ_BINLOG = auto()  # tie a dump without GTIDs to the log
     CLONE = auto()  # be the donor of a clone
+    RECORD_CLONE = auto()  # be the donor of a clone backup, which changes nothing
     FILL = auto()  # replace its data, and make it replicate: a restore, a new replica or a rebuild
     REWIND = auto()
     UNDO = auto()  # take transactions back on the source, through the binlog
@@ -132,6 +133,8 @@ def _required(dialect: Dialect, job: Job) -> Iterator[_Need]:
         yield _or_super(dialect, dialect.replica_admin_privilege)
     if Job.CLONE in job and dialect.can_clone:
         yield _Need("BACKUP_ADMIN")
+    if Job.RECORD_CLONE in job:
+        yield from map(_Need, ("BACKUP_ADMIN", "EVENT", "PROCESS", "XA_RECOVER_ADMIN"))
     if Job.PREPARE in job:
         yield from map(_Need, ("SELECT", "EVENT", "PROCESS", "RELOAD"))
         yield _Need("INSERT", scope="mysql.*")  # for INSTALL PLUGIN

@@ -27,7 +27,7 @@ from kingbus_node.util.addresses import MYSQL_PORT, Address
 _CATCH_UP_WAIT: Final = 5.0  # seconds
 
 
-def choose_server(context: JobContext, check: Callable[[Address, Login], object]) -> tuple[Address, Login]:
+def choose_server(context: JobContext, check: Callable[[Address, Login], object], job: Job) -> tuple[Address, Login]:
     """Return a replica that has caught up and passes `check`, or else the source, with the login for it, and say which.
     `check` raises OperationError or ServerError. Raises OperationError.
     """
@@ -49,7 +49,7 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
         # Any user of the cluster can pose as a replica, so a reported address must prove itself to get the password.
         login = context.login if address in candidates else replace(context.login, trusts_server=False)
         try:
-            with closing(DbaSession(login, address, context.observer, job=Job.dumping(by_position=False))) as session:
+            with closing(DbaSession(login, address, context.observer, job=job)) as session:
                 _check_replica(session, cluster, {replica.server_id for replica in replicas})
             check(address, login)
         except UnverifiedServerError:

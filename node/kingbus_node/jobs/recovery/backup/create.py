@@ -1,4 +1,4 @@
-"""Takes a backup: streams a dump or a command's output into the archive, and writes the manifest once it is whole."""
+"""Takes a backup: streams a dump, a clone or a command's output into the archive, and then writes the manifest."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -22,6 +22,7 @@ from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.access import AccessMode, read_access
@@ -33,6 +34,7 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.markers import has_unfinished_work
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.donor_profile import read_profile
 from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.history import History, check_archive_history, describe_unproven
@@ -41,6 +43,8 @@ from kingbus_node.jobs.copies.skipped import refuse_if_skipped
 from kingbus_node.jobs.copies.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.jobs.copies.tool_output import tool_output
 from kingbus_node.jobs.recovery.backup.choose_server import choose_server
+from kingbus_node.jobs.recovery.backup.clone_checks import check_donor, read_upper_bound
+from kingbus_node.jobs.recovery.backup.clone_recorder import CloneRecorder
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
@@ -57,7 +61,7 @@ class _Moment(NamedTuple):
 class _Running(NamedTuple):
     """A backup that has started, and the least and the most GTIDs that its output has. Call `after` at the end."""
 
-    chunks: Iterator[bytes]
+    chunks: Iterator[bytes | memoryview]
     before: ExecutedSet
     after: Callable[[], _Moment]
     anchor: Anchor | None = None  # if those do not say what it has
@@ -69,6 +73,14 @@ class BackupRequest:
     server: Address | None = None  # None for a replica that fits, or else the source
     command: str | None = None  # for bash, whose output is stored instead of a dump. It needs a `server`
     connections: int = 0  # that read the rows of a dump; 0 for the default
+    clone: bool = False  # record a clone instead of a dump
+    max_rate: int = 0  # bytes a second at which a clone's files are read; 0 for no limit
+
+    @property
+    def kind(self) -> BackupKind:
+        if self.command is not None:
+            return BackupKind.COMMAND
+        return BackupKind.CLONE if self.clone else BackupKind.DUMP
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +97,7 @@ class _Checked(NamedTuple):
     identity: ServerIdentity
     filters: str  # see `_binlog_filters`
     warnings: list[str]
+    is_encrypted: bool  # a clone of it has encryption keys
 
 
 def create_backup(
@@ -93,25 +106,35 @@ def create_backup(
     """Store a backup. `progress` gets the server, and the bytes read so far. Raises OperationError, ConfigError,
     ServerError, StoreError or OSError, and then leaves no backup.
     """
-    login, catalog, command = context.login, context.open_archive(), request.command
+    login, catalog, kind = context.login, context.open_archive(), request.kind
 
-    def check_dump(server: Address, login: Login) -> None:
-        _check_server(catalog, login, server, None)
-        Dump(login, server)  # checks the account
+    def check(server: Address, login: Login) -> None:
+        _check_server(catalog, login, server, kind)
+        if kind is BackupKind.DUMP:
+            Dump(login, server)  # checks the account
 
-    assert request.server is not None or command is None
-    address, login = (request.server, login) if request.server else choose_server(context, check_dump)
-    end, dialect, identity, filters, warnings = _check_server(catalog, login, address, command)
-    if command is None:
-        running = _dump(catalog, end, login, address, request.connections)
+    def tick() -> None:
+        context.observer.check_interrupt()
+        if recorder is not None:
+            recorder.check()
+
+    assert request.server is not None or kind is not BackupKind.COMMAND
+    job = Job.DUMP if kind is BackupKind.DUMP else Job.INSPECT
+    address, login = (request.server, login) if request.server else choose_server(context, check, job)
+    end, dialect, identity, filters, warnings, is_encrypted = _check_server(catalog, login, address, kind)
+    recorder, outline = None, DumpOutline()
+    if request.command is not None:
+        running = _command(request.command, login, address)
+    elif kind is BackupKind.CLONE:
+        recorder = CloneRecorder(login, address, request.max_rate)
+        running = _clone(catalog, recorder, login, address, encrypted=is_encrypted)
     else:
-        running = _command(command, login, address)
+        running = _dump(catalog, end, login, address, request.connections, outline)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
-    with outlasting_outages(catalog.bucket, context.observer.check_interrupt), _deleted_on_failure(store, backup_id):
+    with outlasting_outages(catalog.bucket, tick), _deleted_on_failure(store, backup_id):
         with running as output:
-            started, outline = time.time(), DumpOutline()
-            chunks = output.chunks if output.dump is None else outline.collect(output.chunks)
-            parts = store.write_parts(backup_id, _counted(chunks, partial(progress, address)))
+            started = time.time()
+            parts = store.write_parts(backup_id, _counted(output.chunks, partial(progress, address)))
             after = output.after()
         if not parts.bytes:
             raise OperationError("the command wrote nothing: it must write the backup to its standard output")
@@ -125,7 +148,7 @@ def create_backup(
         is_ahead = not end.metadata.by_position and bool(compare(after.gtids, end).errant())
         backup = Backup(
             id=backup_id,
-            kind=BackupKind.DUMP if command is None else BackupKind.COMMAND,
+            kind=kind,
             flavor=dialect.flavor,
             server=str(address),
             server_version=dialect.version_text,
@@ -159,18 +182,24 @@ def _deleted_on_failure(store: BackupStore, backup_id: str) -> Iterator[None]:
         raise
 
 
-def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, command: str | None) -> _Checked:
+def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, kind: BackupKind) -> _Checked:
     """Raise OperationError unless the archive's binlogs can roll a backup of the server forward."""
     end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
     by_position = end.metadata.by_position
-    if by_position and command is not None:
+    if by_position and kind is BackupKind.CLONE:
+        raise OperationError(
+            "the source has no GTIDs, so nothing would tell where a clone is in the binlogs. Use --method dump"
+        )
+    if by_position and kind is BackupKind.COMMAND:
         raise OperationError(
             "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs. Leave "
             "out --command, to take a dump"
         )
     with contextlib.closing(login.connect(address)) as connection:
-        dialect = connection.dialect
-        if command is None:  # first, so that one refusal names all that is missing
+        dialect, is_encrypted = connection.dialect, False
+        if kind is BackupKind.CLONE:
+            is_encrypted = check_donor(connection, address, archive_is_encrypted=bool(catalog.keys.newest))
+        elif kind is BackupKind.DUMP:  # first, so that one refusal names all that is missing
             check_privileges(
                 read_grants(connection), dialect, Job.dumping(by_position=by_position), login.user, address
             )
@@ -196,7 +225,7 @@ def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, comma
             f"{address} has the binlog filter {filters}. A restore leaves what that keeps out of the binlog as it is "
             "in the backup. Remove the filter, and take a new backup."
         )
-    return _Checked(end, dialect, identity, filters, warnings)
+    return _Checked(end, dialect, identity, filters, warnings, is_encrypted)
 
 
 def check_gtids(
@@ -256,7 +285,7 @@ def _read_clock(server: Queries) -> float:
 
 @contextlib.contextmanager
 def _dump(
-    catalog: ArchiveCatalog, end: LogState, login: Login, address: Address, connections: int
+    catalog: ArchiveCatalog, end: LogState, login: Login, address: Address, connections: int, outline: DumpOutline
 ) -> Iterator[_Running]:
     with Dump(login, address, by_position=end.metadata.by_position, connections=connections) as dump:
         with contextlib.closing(login.connect(address)) as connection:
@@ -264,7 +293,35 @@ def _dump(
         anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)
         if anchor is not None:
             check_archive_history(catalog, end, login, address)  # again: the server may have been reset since
-        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: moment, anchor, dump)
+        yield _Running(outline.collect(dump.chunks(PART_BYTES)), dump.gtids, lambda: moment, anchor, dump)
+
+
+@contextlib.contextmanager
+def _clone(
+    catalog: ArchiveCatalog, recorder: CloneRecorder, login: Login, address: Address, *, encrypted: bool
+) -> Iterator[_Running]:
+    def connect() -> contextlib.closing[DbaSession]:
+        return contextlib.closing(DbaSession(login, address, job=Job.RECORD_CLONE))
+
+    def after() -> _Moment:
+        with connect() as server:
+            moment = _Moment(read_upper_bound(server), _read_clock(server))
+            if read_identity(server) != identity or not moment.gtids.covers(before):
+                raise OperationError(f"{address} was reset or replaced during the clone. Try again")
+            # Again, because a clone has the state of its end.
+            check_donor(server.connection, address, archive_is_encrypted=bool(catalog.keys.newest))
+            check_copyable(server, address, by_position=False)
+            if replace(read_profile(server), administrators=profile.administrators) != profile:
+                raise OperationError(
+                    f"the plugins, settings, channels or scheduled events of {address} changed during the clone, so "
+                    "a restore could not check its server first. Try again"
+                )
+        return moment
+
+    with connect() as server:
+        identity, profile, before = read_identity(server), read_profile(server), read_data_position(server)
+    with recorder.recording(profile, encrypted=encrypted) as parts:
+        yield _Running(parts, before, after)
 
 
 @contextlib.contextmanager
@@ -283,7 +340,7 @@ def _command(command: str, login: Login, address: Address) -> Iterator[_Running]
         yield _Running(chunks, before, now)
 
 
-def _counted(chunks: Iterator[bytes], progress: Callable[[int], None]) -> Iterator[bytes]:
+def _counted(chunks: Iterator[bytes | memoryview], progress: Callable[[int], None]) -> Iterator[bytes | memoryview]:
     total = 0
     for chunk in chunks:
         total += len(chunk)

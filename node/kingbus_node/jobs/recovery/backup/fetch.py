@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kingbus_node.archive.backups import BackupStore
+from kingbus_node.archive.backups import BackupKind, BackupStore
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.patient_bucket import PatientBucket
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -17,4 +17,9 @@ def fetch_backup(context: JobContext, backup_id: str) -> Iterator[bytes]:
     if settings.url is None:
         raise OperationError("archive.url is not set in this configuration", Reason.BACKUP)
     store = BackupStore(PatientBucket(settings), Keys.read(settings.encryption.key_file))
-    return store.read(store.get(backup_id))
+    backup = store.get(backup_id)
+    if backup.kind is BackupKind.CLONE:
+        raise OperationError(
+            f"backup {backup_id} is a clone, which no other tool can read. Use `kingbus restore --into`", Reason.BACKUP
+        )
+    return store.read(backup)

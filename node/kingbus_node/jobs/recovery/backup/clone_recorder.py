@@ -1,0 +1,198 @@
+"""Acts as the recipient of a MySQL clone, and cuts what the donor sends into the parts of a backup."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.archive.backups import PART_BYTES
+from kingbus_node.dbserver.client.framing import Buffers
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.errors import Disconnected, ServerError
+from kingbus_node.dbserver.facts.variables import read_status
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.copies.donor_profile import DonorProfile
+from kingbus_node.jobs.copies.stored_clone import first_part
+from kingbus_node.jobs.recovery.backup.clone_checks import MAX_BUFFER
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.threads import in_thread
+from kingbus_node.wire import clone
+from kingbus_node.wire.clone import Answer, Command, Stage
+from kingbus_node.wire.errors import MySQLError, malformed
+from kingbus_node.wire.packet import HEADER
+
+MAX_STALL: Final = 30.0  # seconds for which the store may hold up the donor, on which DDL may be waiting in turn
+MAX_REDO: Final = 1 << 30  # bytes of redo log that the donor may keep for the clone, or if that is more:
+REDO_SHARE: Final = 0.05  # of the bytes of its files
+_WATCH_INTERVAL: Final = 0.5
+_SILENCE: Final = 900  # seconds; the donor may wait for DDL between stages
+_SMALL_PACKET: Final = 1 << 16
+
+
+class _Link:
+    """A connection that speaks the clone protocol. Methods raise ServerError and MySQLError."""
+
+    def __init__(self, login: Login, address: Address) -> None:
+        self._address = address
+        with contextlib.closing(login.connect(address)) as connection:
+            connection.query(f"SET SESSION net_write_timeout = {2 * MAX_STALL + 1:.0f}, wait_timeout = {_SILENCE}")
+            self.id = int(connection.required_value("SELECT CONNECTION_ID()"))
+            connection.execute(clone.COM_CLONE)
+            self._socket = connection.detach_socket()
+        self._socket.settimeout(_SILENCE)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def send(self, command: bytes) -> None:
+        try:
+            self._socket.sendall(clone.packet(command))
+        except OSError as error:
+            raise Disconnected(f"lost the connection to {self._address}: {error}") from error
+
+    def ask(self, command: bytes) -> list[bytes]:
+        self.send(command)
+        space = memoryview(bytearray(_SMALL_PACKET))
+        return list(iter(lambda: bytes(self.receive(space)), b""))
+
+    def leave(self) -> None:
+        self.ask(bytes([Command.EXIT]))
+        self.send(b"\x01")  # COM_QUIT
+
+    def receive(self, space: memoryview) -> memoryview:
+        """Read a packet into the start of `space`. Return its payload, or nothing at the end of the answer."""
+        self._fill(space[:HEADER])
+        if not 0 < (length := int.from_bytes(space[:3], "little")) <= len(space) - HEADER:
+            raise malformed(f"the donor sent a packet of {length} bytes")
+        self._fill(payload := space[HEADER : HEADER + length])
+        if payload[0] == Answer.ERROR:
+            raise clone.parse_error(bytes(payload))
+        return payload[:0] if payload[0] == Answer.COMPLETE else payload
+
+    def _fill(self, space: memoryview) -> None:
+        try:
+            while space:
+                if not (count := self._socket.recv_into(space, len(space))):
+                    raise Disconnected(f"{self._address} closed the connection of the clone")
+                space = space[count:]
+        except OSError as error:
+            raise Disconnected(f"lost the connection to {self._address}: {error}") from error
+
+
+class CloneRecorder:
+    """One clone of a server. A thread ends it on the server as soon as it could do harm there."""
+
+    def __init__(self, login: Login, address: Address, max_rate: int) -> None:
+        """`max_rate`: bytes a second, or 0 for no limit."""
+        self._login, self._address, self._max_rate = login, address, max_rate
+        self._stage, self._file_bytes = Stage.INIT, 0
+        self._held_since: float | None = None  # while a part waits for the store
+        self._is_complete, self._ended = False, threading.Event()
+        self._problem = ""
+
+    def check(self) -> None:
+        """Raise OperationError if the clone was ended to protect the server."""
+        if self._problem:
+            raise OperationError(f"the clone of {self._address} was stopped, because {self._problem}")
+
+    @contextlib.contextmanager
+    def recording(self, profile: DonorProfile, *, encrypted: bool) -> Iterator[Iterator[bytes | memoryview]]:
+        """Yield the parts. `encrypted`: the server was found to have encrypted data, which may be stored. Raises
+        OperationError and ServerError.
+        """
+        with (
+            contextlib.closing(self._login.connect(self._address)) as server,
+            contextlib.closing(_Link(self._login, self._address)) as link,
+        ):
+
+            def parts() -> Iterator[bytes | memoryview]:
+                offer = link.ask(clone.init_command())
+                locator = clone.parse_offer(offer).locator
+                yield first_part(offer, profile, encrypted=encrypted)
+                yield from self._paced(self._receive(link, locator, encrypted=encrypted))
+
+            watch = in_thread("clone-watch", lambda: self._guard(server, link.id))
+            try:
+                yield parts()
+            except (MySQLError, ServerError) as error:
+                self.check()
+                raise OperationError(f"the clone of {self._address} failed: {error}") from error
+            finally:
+                self._ended.set()
+                watch.result()
+
+    def _receive(self, link: _Link, locator: bytes, *, encrypted: bool) -> Iterator[memoryview]:
+        buffers = Buffers(PART_BYTES + MAX_BUFFER + _SMALL_PACKET)
+        part, size = buffers.get(buffers.size), 0
+        link.send(bytes([Command.EXECUTE]))
+        while payload := link.receive(part[size:]):
+            size += HEADER + len(payload)
+            if payload[0] != Answer.DATA:
+                descriptor = clone.parse_descriptor(bytes(payload), locator)
+                if descriptor.is_encrypted and not encrypted:  # before its key reaches the store
+                    raise OperationError(f"a table on {self._address} was encrypted during the clone. Try again")
+                self._stage = descriptor.stage or self._stage
+                if descriptor.ack:  # on a new connection, because one that is idle for hours may be dropped
+                    with contextlib.closing(_Link(self._login, self._address)) as side:
+                        side.ask(descriptor.ack)
+                        side.leave()
+            if size >= PART_BYTES:
+                yield part[:size]
+                part, size = buffers.get(buffers.size), 0
+        if self._stage is not Stage.DONE:
+            raise malformed("the donor ended the clone before its last stage")
+        link.leave()
+        self._is_complete = True
+        self._ended.set()
+        if size:
+            yield part[:size]
+
+    def _paced(self, parts: Iterator[memoryview]) -> Iterator[memoryview]:
+        due = time.monotonic()
+        for part in parts:
+            self._held_since = time.monotonic()
+            yield part
+            self._held_since = None
+            self.check()
+            if self._stage is Stage.FILES:  # in the later stages, a delay would cost the donor disk space
+                self._file_bytes += len(part)
+                if self._max_rate:
+                    now = time.monotonic()
+                    due = max(now, due + len(part) / self._max_rate)
+                    time.sleep(due - now)
+
+    def _guard(self, server: Queries, connection_id: int) -> None:
+        try:
+            self._problem = self._watch(server)
+        except ServerError as error:
+            self._problem = f"the connection that watches its redo log failed: {error}"
+        if not self._is_complete:
+            # After a mere disconnect, the donor would keep its redo log for minutes, for the recipient to resume.
+            with contextlib.suppress(ServerError):
+                server.query(f"KILL {connection_id}")
+
+    def _watch(self, server: Queries) -> str:
+        """Return why the clone must stop, or '' once it has ended."""
+        kept_from = _redo_written(server)
+        while not self._ended.wait(_WATCH_INTERVAL):
+            if (since := self._held_since) is not None and time.monotonic() - since > MAX_STALL:
+                return f"the archive's store took no data for {MAX_STALL:g} s. Check the store, and try again"
+            written, limit = _redo_written(server), max(MAX_REDO, int(self._file_bytes * REDO_SHARE))
+            if self._stage is not Stage.PAGES:
+                kept_from = written
+            elif written - kept_from > limit:
+                return (
+                    f"the server had to keep more than {limit >> 20} MiB of redo log for it. Try again at a quieter "
+                    "time, or with a faster store"
+                )
+        return ""
+
+
+def _redo_written(server: Queries) -> int:
+    exact, rounded_up = "innodb_redo_log_current_lsn", "innodb_os_log_written"  # the first exists since 8.0.30
+    status = read_status(server, (exact, rounded_up))
+    return int(status.get(exact) or status[rounded_up])
