@@ -70,6 +70,12 @@ _PORT: Final = 3307
 @node_file_option
 @defaults_file_option
 @click.option(
+    "--source-defaults-file",
+    metavar="FILE",
+    type=FILE,
+    help="An option file with a login that the backup has, if that differs from --defaults-file. A clone needs it.",
+)
+@click.option(
     "--listen",
     metavar="HOST:PORT",
     help=f"The address to serve on. By default 0.0.0.0:{_PORT}, or with --into a free port that the server can reach.",
@@ -97,6 +103,7 @@ def restore(
     backup: str | None,
     accept_differences: bool,
     connections: int,
+    source_defaults_file: Path | None,
     listen: str | None,
     cache_dir: Path | None,
     old_dir: Path | None,
@@ -109,7 +116,7 @@ def restore(
     that has a backup already is replayed from its own GTIDs. After an interruption, the same command continues.
 
     With --table, load and replay only some tables, as after a DROP TABLE. The server keeps its own accounts, and is
-    never a candidate or a donor.
+    never a candidate or a donor. That needs a dump: from a clone, the whole server is restored.
 
     Without --into, only serve the binlogs up to the target, and print the SQL with which a server replays them.
 
@@ -119,6 +126,8 @@ def restore(
         raise click.UsageError("--skip-gtid, --backup, --accept-differences, --dry-run and --defaults-file need --into")
     if into is None and (tables or connections):
         raise click.UsageError(f"{'--table' if tables else '--connections'} needs --into")
+    if into is None and source_defaults_file:
+        raise click.UsageError("--source-defaults-file needs --into")
     if into is not None and sql is not None:
         raise click.UsageError("give only one of --into and --sql")
     if sql is not None and os.path.lexists(sql):
@@ -154,7 +163,7 @@ def restore(
     choices = RestoreRequest(
         backup, skip_gtid, accept_differences=accept_differences, tables=tables, connections=connections
     )
-    request = RestoreServerRequest(server, target, choices, address, cache_dir)
+    request = RestoreServerRequest(server, target, choices, address, cache_dir, source_defaults_file)
     with job.running(again=request.how_to_continue, script=False) as context:
         result = restore_server(context, request, partial(print_plan, server, form))
     print_restore(server, form, result)

@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from kingbus_node.cli import output
+from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.recovery.restore.job import RestoreResult
 from kingbus_node.jobs.recovery.restore.kept_mistakes import SHOWN, KeptMistakes
@@ -80,6 +81,8 @@ def _describe(plan: RestorePlan, server: Address) -> Iterator[str]:
     if plan.is_done:
         yield f"{server} is already at the target."
         return
+    if plan.request.tables and plan.tables is None:
+        yield "A clone has no single tables, and no dump can be used instead. So the whole server is restored."
     yield f"Plan for {server}:"
     if plan.journal is not None:
         continues = plan.dump is None or plan.is_loaded or plan.is_begun
@@ -117,10 +120,13 @@ def _list_tables(tables: TableSelection) -> str:
     return list_some([str(table) for table in tables.kept if tables.chosen.allows(table)], _SHOWN_TABLES)
 
 
-def _describe_load(plan: RestorePlan, dump: SqlDump) -> str:
+def _describe_load(plan: RestorePlan, dump: SqlDump | StoredClone) -> str:
     if plan.is_loaded:
         return f"  Keep backup {dump.name}, which is loaded already, and finish its comparison."
     about = output.size(dump.size) if dump.taken is None else f"{output.utc(dump.taken)}, {output.size(dump.size)}"
+    if isinstance(dump, StoredClone):
+        login = f"The server restarts with the source's accounts, and this command goes on as {dump.login.user}"
+        return f"  Clone backup {dump.name} ({about}). {login}."
     if plan.is_begun:
         accounts = "It replaces the accounts" if plan.tables is None else "The accounts stay as they are"
         return f"  Load backup {dump.name} ({about}), except the tables that prove to be complete. {accounts}."

@@ -1,4 +1,4 @@
-"""Finds the newest dump in the archive that a command can load."""
+"""Finds the newest backup in the archive that a command can load."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import KeysError, ObjectError
 from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup, with_verifications
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import version_number
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.jobs.copies.accounts import check_series
+from kingbus_node.jobs.copies.clone import StoredClone, clone_obstacle, damaged_backup
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.store.state import LogState
 
@@ -25,6 +27,10 @@ _LATER: Final = 3  # backups after the time of a target that are tried first: a 
 _SLICE: Final = 1 << 20  # bytes. Several stages of a load each keep a copy of a chunk
 _Start = TypeVar("_Start")
 _Part = TypeVar("_Part")
+
+
+class _UnfitCloneError(OperationError):
+    """A clone that would serve, but not on this server."""
 
 
 class BackupGoal(NamedTuple):
@@ -42,21 +48,25 @@ def choose_backup(
     find_start: Callable[[ListedBackup, Backup], _Start],
     if_none: str,
     goal: BackupGoal | None = None,
-) -> tuple[SqlDump, _Start]:
+    clone_login: Login | None = None,
+) -> tuple[SqlDump | StoredClone, _Start]:
     """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no OperationError, and
-    that function's result. Raises OperationError, with the message `if_none` if no backup fits, and StoreError.
+    that function's result. Clones count only with a `clone_login`, which the server must accept after its restart.
+
+    Raises OperationError, with the message `if_none` if no backup fits, and StoreError.
     """
     survey = BackupSurvey(catalog, target=None if goal is None else goal.state, tick=session.tick)
-    problems, last_resort = [], None
+    problems, last_resort, unfit = [], None, ""
     for backup_id in _likeliest_first(survey.store.ids(), goal) if wanted is None else [wanted]:
         session.tick()
         try:
-            backup = _loadable(survey.store, backup_id)
+            backup = _loadable(survey.store, backup_id, takes_clones=clone_login is not None)
             check_series(session, f"backup {backup_id}", version_number(backup.server_version), Reason.BACKUP)
             if goal is not None:
                 goal.check(backup)
             item = survey.judge(backup)
-            chosen = as_dump(survey.store, backup), find_start(item, backup)
+            start = find_start(item, backup)
+            chosen = _as_input(survey.store, backup, session, clone_login), start
             # The load would notice a missing part too, but hours later.
             if not session.observer.dry_run and (item := survey.with_parts(item)).state is BackupState.DAMAGED:
                 raise unusable(item)
@@ -66,10 +76,14 @@ def choose_backup(
             if wanted is not None or error.reason is Reason.INTERRUPTED:
                 raise
             problems.append(str(error))
+            if isinstance(error, _UnfitCloneError):
+                unfit = unfit or f"An older backup is used, because {error}."
             continue
         if wanted is None:
             item = with_verifications(item, survey.store.verifications(near=[backup_id]))
         if item.state is not BackupState.UNLOADABLE:
+            if unfit:
+                session.observer.note_once(unfit)
             return chosen
         last_resort = last_resort or chosen
     if last_resort is not None:
@@ -89,18 +103,36 @@ def _likeliest_first(ids: list[str], goal: BackupGoal | None) -> list[str]:
     return [*reversed(ids[:end]), *reversed(ids[end:])]
 
 
-def _loadable(store: BackupStore, backup_id: str) -> Backup:
+def _loadable(store: BackupStore, backup_id: str, *, takes_clones: bool) -> Backup:
     try:
         backup, name = store.get(backup_id), f"backup {backup_id}"
     except (ObjectError, ColdObjectError) as error:
         raise unusable(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error))) from error
-    if backup.kind is not BackupKind.DUMP:
+    if backup.kind is BackupKind.CLONE and not takes_clones:
+        raise OperationError(f"{name} is a clone, not an SQL dump", Reason.BACKUP)
+    if backup.kind is BackupKind.COMMAND:
         raise OperationError(
             f"{name} is not an SQL dump. Write it out with `kingbus backup fetch`, start a server on it with its own "
             "tool, and restore into that server",
             Reason.BACKUP,
         )
     return backup
+
+
+def _as_input(store: BackupStore, backup: Backup, session: DbaSession, login: Login | None) -> SqlDump | StoredClone:
+    if backup.kind is BackupKind.DUMP:
+        return as_dump(store, backup)
+    assert login is not None
+    stored = StoredClone(store, backup, login)
+    try:
+        obstacle = clone_obstacle(stored, session)
+    except KeysError:
+        raise
+    except (ObjectError, ColdObjectError) as error:
+        raise _UnfitCloneError(f"backup {backup.id} cannot be used: {error}", Reason.BACKUP) from error
+    if obstacle:
+        raise _UnfitCloneError(f"backup {backup.id} cannot be cloned: {obstacle}", Reason.SETTINGS)
+    return stored
 
 
 def as_dump(store: BackupStore, backup: Backup) -> SqlDump:
@@ -126,11 +158,8 @@ def _read(parts: Iterator[_Part]) -> Iterator[_Part]:
         yield from parts
     except KeysError:
         raise
-    except ObjectError as error:  # only reading finds this, so the next run would choose the same backup
-        raise OperationError(
-            f"{error}. Run this again with --backup and the id of an older one from `kingbus backup list`",
-            Reason.BACKUP,
-        ) from error
+    except ObjectError as error:
+        raise damaged_backup(error) from error
 
 
 def _read_fingerprints(store: BackupStore, backup: Backup) -> Fingerprints | None:

@@ -1,70 +1,160 @@
-"""Copies a MySQL server's files to another with the clone plugin. The recipient then restarts."""
+"""Clones a running MySQL server, or a backup of one, with the clone plugin. The recipient then restarts."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+import re
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
+from kingbus_node.archive.backups import Backup, BackupStore
+from kingbus_node.archive.format import KeysError, ObjectError
+from kingbus_node.dbserver.comparison.compare import has_reached
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL, prepared_xa
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.position import read_position, reset_gtids
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.position import anonymous_binlog, read_position, reset_gtids
 from kingbus_node.dbserver.dba.privileges import Job, missing_privileges
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.dba.settings import change
+from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
-from kingbus_node.dbserver.events import list_events
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.attach import make_read_only
+from kingbus_node.jobs.copies.clone_donor import CloneDonor
+from kingbus_node.jobs.copies.donor_profile import DonorProfile, read_profile
 from kingbus_node.jobs.copies.load import LOAD_LOCK, end_earlier_load
-from kingbus_node.jobs.copies.own_extensions import option_unknown_after_clone
+from kingbus_node.jobs.copies.own_accounts import put_back_accounts
+from kingbus_node.jobs.copies.own_extensions import install_again, option_unknown_after_clone
+from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.plugins import install_plugin, loaded_plugins
+from kingbus_node.jobs.copies.report import FillReport
+from kingbus_node.jobs.copies.stored_clone import read_donor
+from kingbus_node.source.abandoned import with_abandoned
+from kingbus_node.store.state import LogState
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
 
 _PLUGIN: Final = ("clone", "mysql_clone.so")
-_SAME: Final = (
-    *("version_compile_os", "version_compile_machine", "innodb_page_size", "innodb_data_file_path"),
-    *("lower_case_table_names", "character_set_server", "collation_server", "character_set_filesystem"),
-)
+_FOR_PLAYBACK: Final = {
+    "clone_max_concurrency": "1",
+    "clone_enable_compression": "OFF",
+    "clone_ssl_ca": "",  # this command's certificate is self-signed
+    "max_allowed_packet": str(1 << 30),
+}
+_ACCESS_DENIED: Final = re.compile(r"Connect failed: 1045\b")  # the recipient has a donor's error code only as text
 _ER_NO_SUPERVISOR: Final = 3707  # ER_RESTART_SERVER_FAILED: the copy is complete, and the server shuts down
 _CLONE_TIMEOUT: Final = 30 * 86_400.0
-_RESTART_WAIT: Final = 900.0  # it includes InnoDB's recovery
+_RESTART_WAIT: Final = 900.0  # it includes InnoDB's recovery, and a kubelet's back-off of up to five minutes
 _UNSUPERVISED_WAIT: Final = 20.0  # for a container's restart policy, which the server does not know of
 _POLL_INTERVAL: Final = 0.2
+_RESTART_POLL_INTERVAL: Final = 0.05
 
 
 class CloneFailedError(OperationError):
-    """A clone that has left the recipient running, without GTIDs."""
+    """A clone that the recipient has refused or given up. It still runs, but may have lost its data and journal."""
 
 
-def clone_obstacle(donor: DbaSession, recipient: DbaSession) -> str:
-    """Return why the recipient cannot clone the donor, or ''. A missing library shows only when it is installed."""
-    return next(_obstacles(donor, recipient), "")
+@dataclass(frozen=True, slots=True)
+class StoredClone:
+    """A backup to clone. `login` is one of the accounts in it, which are the recipient's after the restart."""
+
+    store: BackupStore
+    backup: Backup
+    login: Login
+
+    @property
+    def name(self) -> str:
+        return self.backup.id
+
+    @property
+    def size(self) -> int:
+        return self.backup.bytes
+
+    @property
+    def taken(self) -> float:
+        return self.backup.finished
 
 
-def _obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
-    if not (donor.dialect.can_clone and recipient.dialect.can_clone):
-        yield "the clone plugin needs MySQL 8.0.24 or newer"
-    if not recipient.dialect.can_clone_from(donor.dialect):
-        yield "the servers have different versions"
-    theirs, ours = donor.variables(), recipient.variables()
-    for name in _SAME:
-        if theirs.get(name) != ours.get(name):
-            yield f"the servers differ in {name}"
+def clone_obstacle(donor: DbaSession | StoredClone, recipient: DbaSession) -> str:
+    """Return why the recipient cannot clone the donor, or ''. Only the recipient can tell that it lacks a plugin's
+    library, which it does before it drops any data. Raises ServerError and StoreError.
+    """
+    dialect = Dialect.of(donor.backup.server_version) if isinstance(donor, StoredClone) else donor.dialect
+    if not (dialect.can_clone and recipient.dialect.can_clone):
+        return "the clone plugin needs MySQL 8.0.24 or newer"
+    if not recipient.dialect.can_clone_from(dialect):
+        return f"the servers have different versions, {dialect.version_text} and {recipient.dialect.version_text}"
+    if isinstance(donor, StoredClone):
+        return next(_stored_obstacles(donor, recipient), "")
+    return next(_live_obstacles(donor, recipient), "")
+
+
+def _differences(profile: DonorProfile, donor: object, recipient: DbaSession) -> Iterator[str]:
+    ours = recipient.variables()
+    for name, value in profile.settings.items():
+        if value != ours.get(name):
+            yield f"the servers differ in {name}, which is {value} on {donor}"
+    if option := option_unknown_after_clone(recipient, profile.extensions, profile.variables):
+        yield f"{recipient.address} would not restart, because its options set {option}, which {donor} lacks"
+
+
+def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[str]:
+    facts, name = read_donor(stored.store, stored.backup), recipient.address
+    profile = facts.profile
+    yield from _differences(profile, stored.backup.server, recipient)
+    if not stored.backup.at_least:
+        yield "it has no GTIDs, which tell a finished clone from a failed one"
+    if missing := facts.collations - {str(row[0]) for row in recipient.query("SHOW COLLATION")}:
+        yield f"{name} lacks the collation {min(missing)}"
+    if facts.encrypted and not _has_keyring(recipient):
+        yield f"it has encrypted tablespaces, and {name} has no keyring"
+    if not any(account.may_accept(stored.login) for account in profile.administrators):
+        yield (
+            f"{name} would restart with the source's accounts, which have no administrator {stored.login.user} with "
+            "this password. Give --source-defaults-file a login that the source had at the time of the backup"
+        )
+    if not recipient.can_persist:
+        forgets = f"{name} ignores persisted settings, so after its restart it would"
+        if profile.has_events and _start_value(recipient, "event_scheduler") not in ("OFF", "DISABLED"):
+            yield f"{forgets} run the scheduled events. Start it with --event-scheduler=OFF"
+        if profile.has_channels and _start_value(recipient, "skip_replica_start") != "ON":
+            yield f"{forgets} replicate as {stored.backup.server} did. Start it with --skip-replica-start"
+
+
+def _has_keyring(server: DbaSession) -> bool:
+    return bool(
+        server.query(
+            "SELECT 1 FROM information_schema.PLUGINS WHERE PLUGIN_TYPE = 'KEYRING' AND PLUGIN_STATUS = 'ACTIVE' UNION "
+            "SELECT 1 FROM performance_schema.keyring_component_status "
+            "WHERE STATUS_KEY = 'Component_status' AND STATUS_VALUE = 'Active'"
+        )
+    )
+
+
+def _start_value(server: DbaSession, name: str) -> str:
+    """Return the value with which the server has started, or '' if it was changed since."""
+    variables = server.variables()
+    query = "SELECT 1 FROM performance_schema.variables_info WHERE VARIABLE_SOURCE <> 'DYNAMIC' AND VARIABLE_NAME = "
+    return variables[name] if server.query(query + quote(variables.own_name(name))) else ""
+
+
+def _live_obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
+    if missing := missing_privileges(donor.grants, donor.dialect, Job.CLONE):
+        yield f"{donor.login.user} lacks {', '.join(missing)} on {donor.address}"
+    profile, theirs, ours = read_profile(donor), donor.variables(), recipient.variables()
+    yield from _differences(profile, donor.address, recipient)
     if not recipient.can_persist:
         yield f"{recipient.address} would restart without its persisted settings"
     if donor.login.tls.mode.startswith("verify") and not ours.get("clone_ssl_ca"):
         yield f"without clone_ssl_ca, {recipient.address} would not verify the certificate of {donor.address}"
     if not read_position(donor):  # they are what tells a finished clone from a failed one
         yield f"{donor.address} has no GTIDs yet"
-    if missing := missing_privileges(donor.grants, donor.dialect, Job.CLONE):
-        yield f"{donor.login.user} lacks {', '.join(missing)} on {donor.address}"
     is_held = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
-    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and list_events(donor, "STATUS = 'ENABLED'"):
+    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and profile.has_events:
         yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
-    if option := option_unknown_after_clone(recipient, donor):
-        yield f"{recipient.address} would not restart, because its options set {option}, which {donor.address} lacks"
     if table := donor.value(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME) FROM information_schema.TABLES WHERE ENGINE NOT IN ('InnoDB', "
         f"'BLACKHOLE') AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) LIMIT 1"
@@ -72,48 +162,145 @@ def _obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
         yield f"a clone would lack the rows of {table}, which is not an InnoDB table"
 
 
-def clone(donor: DbaSession, recipient: DbaSession, command: journal.Command) -> None:
-    """Replace the recipient's data, and reconnect its session after the restart, with the donor's login. Raises
-    CloneFailedError, OperationError and ServerError.
+def clone(
+    donor: DbaSession | StoredClone,
+    recipient: DbaSession,
+    command: journal.Command,
+    listen: Address | None = None,
+    note: str = "",
+) -> None:
+    """Replace the recipient's data, and reconnect its session after the restart, with the donor's login.
+
+    A backup is served at `listen`, and its copy must then pass `bounds_problem`. The `note` of its restart mark is by
+    default its id. Raises CloneFailedError, OperationError, ServerError, StoreError and OSError.
     """
-    donor.take_on(Job.CLONE)
     try:
-        for server in (donor, recipient):
-            if _PLUGIN[0] not in loaded_plugins(server):
-                install_plugin(server, *_PLUGIN)
-        reset_gtids(recipient)
-        make_read_only(recipient)  # for the restart: the donor's scheduled events must not run
-        recipient.run(
-            "SET GLOBAL super_read_only = 'OFF'",
-            *journal.mark_restart(command),
-            f"SET GLOBAL clone_valid_donor_list = {quote(str(donor.address))}",
-        )
-        recipient.assume({"super_read_only": "OFF"})
-        is_supervised = _copy(donor, recipient)
+        if isinstance(donor, StoredClone):
+            is_supervised = _copy_stored(donor, recipient, journal.mark_restart(command, note or donor.name), listen)
+        else:
+            is_supervised = _copy_live(donor, recipient, journal.mark_restart(command))
     except (QueryError, Refused) as error:
-        raise CloneFailedError(f"{recipient.address} cannot clone {donor.address}: {error}", Reason.LOAD) from error
+        name = f"backup {donor.name}" if isinstance(donor, StoredClone) else donor.address
+        raise CloneFailedError(f"{recipient.address} cannot clone {name}: {error}", Reason.LOAD) from error
     recipient.observer.step(f"Wait for {recipient.address} to restart")
     recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
     if not is_supervised:
         recipient.observer.note(f"{recipient.address} has no supervisor such as systemd, so it shuts down. Start it.")
-    seconds = _RESTART_WAIT if is_supervised else _UNSUPERVISED_WAIT
-    recipient.after_changes(lambda: _await_restart(donor, recipient, seconds))
+    seconds = _RESTART_WAIT if is_supervised or isinstance(donor, StoredClone) else _UNSUPERVISED_WAIT
+    recipient.after_changes(lambda: _await_restart(donor.login, recipient, seconds))
 
 
-def _copy(donor: DbaSession, recipient: DbaSession) -> bool:
+def bounds_problem(backup: Backup, recipient: DbaSession, log: LogState) -> str:
+    """Return why a restarted recipient is not just a clone of the backup, or ''. Raises ServerError."""
+    position, name = read_position(recipient), recipient.address
+    if not has_reached(position, backup.at_least):
+        return f"{name} has restarted without the data of backup {backup.id}. See its error log"
+    if not has_reached(with_abandoned(backup.at_most, log), position) or anonymous_binlog(recipient):
+        return f"{name} has transactions that backup {backup.id} lacks. Keep all clients away from it"
+    return ""
+
+
+def stored_report(backup_id: str) -> FillReport:
+    """Return the report on a backup's clone that has passed `bounds_problem`."""
+    remark = "Checked the backup's checksums and the copy's GTIDs. No rows were compared: a clone has no fingerprints."
+    return FillReport(origin=backup_id, remarks=[remark])
+
+
+def put_back(recipient: DbaSession, own: OwnParts | None, report: FillReport) -> None:
+    """Give a clone back its `own` parts, if they are known, and name them in the `report`. Raises ServerError."""
+    if own is not None:
+        report.kept_extensions = recipient.after_changes(lambda: install_again(recipient, own.extensions)) or []
+        kept = recipient.after_changes(lambda: put_back_accounts(recipient, own.accounts)) or []
+        report.kept_accounts = list(map(str, kept))
+
+
+def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str]) -> bool:
+    donor.take_on(Job.CLONE)
+    _install(donor)
+    _install(recipient)
+    login = donor.login
+    _prepare(recipient, mark)
+    return _copy(recipient, donor.address, login.user, login.password.decode(errors="surrogateescape"), login.tls.mode)
+
+
+def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str], listen: Address | None) -> bool:
+    def play() -> bool:
+        with CloneDonor(stored.store, stored.backup, listen, recipient.connection.local_host) as donor:
+            _try_connection(recipient, donor)
+            _prepare(recipient, mark)
+            try:
+                return _copy(recipient, donor.address, donor.user, donor.password, "required")
+            except (QueryError, Refused):
+                donor.check()
+                raise
+
+    def show() -> bool:
+        _prepare(recipient, mark)
+        recipient.observer.note(f"Here the server runs CLONE INSTANCE, and this command sends it backup {stored.name}.")
+        return True
+
+    _install(recipient)
+    originals = {name: value for name, value in recipient.variables().items() if name in _FOR_PLAYBACK}
+    change(recipient, _FOR_PLAYBACK)
+    try:
+        return recipient.perform(play, show)
+    except BaseException as error:
+        with contextlib.suppress(ServerError):  # after a success, the restart does this
+            change(recipient, originals)
+        if isinstance(error, ObjectError) and not isinstance(error, KeysError):
+            raise damaged_backup(error) from error
+        raise
+
+
+def damaged_backup(error: ObjectError) -> OperationError:
+    """Return the error for damage that only reading finds, so that the next run would choose the same backup."""
+    advice = "Run this again with --backup and the id of an older one from `kingbus backup list`"
+    return OperationError(f"{error}. {advice}", Reason.BACKUP)
+
+
+def _try_connection(recipient: DbaSession, donor: CloneDonor) -> None:
+    """Make the recipient connect with a wrong password, so that a firewall shows while it still has its GTIDs."""
+    try:
+        _copy(recipient, donor.address, donor.user, "connection test", "required")
+    except QueryError as error:
+        if not _ACCESS_DENIED.search(error.text):
+            raise CloneFailedError(
+                f"{recipient.address} cannot clone from this command at {donor.address}: {error}. If it cannot reach "
+                "that address, name another with --listen, and open its port in firewalls and NetworkPolicies",
+                Reason.REPLICATION,
+            ) from error
+
+
+def _install(server: DbaSession) -> None:
+    if _PLUGIN[0] not in loaded_plugins(server):
+        install_plugin(server, *_PLUGIN)
+
+
+def _prepare(recipient: DbaSession, mark: Sequence[str]) -> None:
+    """Delete the recipient's GTIDs, and keep it from running the donor's channels and events after the restart."""
+    for xid in prepared_xa(recipient):  # its locks would keep the clone from dropping the tables
+        recipient.run(f"XA ROLLBACK {xid}")
+    reset_gtids(recipient)
+    if recipient.can_persist:
+        recipient.run(*mark)  # first, because its note may say how to undo the rest
+        make_read_only(recipient)
+    recipient.run("SET GLOBAL super_read_only = 'OFF'")
+    recipient.assume({"super_read_only": "OFF"})
+
+
+def _copy(recipient: DbaSession, donor: Address, user: str, password: str, tls_mode: str) -> bool:
     """Run the clone, and return whether the recipient restarts by itself."""
-    login, address = donor.login, donor.address
-    password = recipient.secret(login.password.decode(errors="surrogateescape"))
-    tls = {"preferred": "", "disabled": " REQUIRE NO SSL"}.get(login.tls.mode, " REQUIRE SSL")
+    tls = {"preferred": "", "disabled": " REQUIRE NO SSL"}.get(tls_mode, " REQUIRE SSL")
     statement = (
-        f"CLONE INSTANCE FROM {quote(login.user)}@{quote(address.host)}:{address.port} "
-        f"IDENTIFIED BY {quote(password)}{tls}"
+        f"CLONE INSTANCE FROM {quote(user)}@{quote(donor.host)}:{donor.port} "
+        f"IDENTIFIED BY {quote(recipient.secret(password))}{tls}"
     )
 
     def show() -> bool:
         recipient.run(statement)
         return True
 
+    recipient.run(f"SET GLOBAL clone_valid_donor_list = {quote(str(donor))}")
     return recipient.perform(lambda: _run_clone(recipient, statement), show)
 
 
@@ -121,11 +308,11 @@ def _run_clone(recipient: DbaSession, statement: str) -> bool:
     # On a connection of its own, which the next run can end if this process is killed.
     cloner = DbaSession(recipient.login, recipient.address, job=Job.FILL)
     with contextlib.closing(cloner), ThreadPoolExecutor(1) as thread:
-        cloner.run(f"DO GET_LOCK('{LOAD_LOCK}', 0)")
+        cloner.run(f"DO GET_LOCK('{LOAD_LOCK}', 10)")  # the connection test may not have freed it yet
         copy = thread.submit(cloner.run, statement, timeout=_CLONE_TIMEOUT)
         try:
-            while not copy.done():
-                recipient.tick(_POLL_INTERVAL)
+            while not wait([copy], _POLL_INTERVAL).done:
+                recipient.tick()
                 sizes = "SELECT SUM(DATA), SUM(ESTIMATE) FROM performance_schema.clone_progress"
                 done, total = (int(size or 0) for size in recipient.query(sizes)[0])
                 if total:
@@ -145,16 +332,24 @@ def _run_clone(recipient: DbaSession, statement: str) -> bool:
     return True
 
 
-def _await_restart(donor: DbaSession, recipient: DbaSession, seconds: float) -> None:
-    turns = polling(seconds, _POLL_INTERVAL, recipient.observer.check_interrupt)
+def _await_restart(login: Login, recipient: DbaSession, seconds: float) -> None:
+    turns = polling(seconds, _RESTART_POLL_INTERVAL, recipient.observer.check_interrupt)
     with contextlib.suppress(ServerError):
         for _ in turns:
             recipient.value("SELECT 1")
     for _ in turns:
-        with contextlib.suppress(Disconnected):
-            recipient.reconnect(donor.login)
-            recipient.lock()
-            return
+        try:
+            recipient.reconnect(login)
+        except Disconnected:
+            continue
+        except (Refused, OperationError) as error:
+            raise OperationError(
+                f"{recipient.address} has restarted with the copy and its accounts: {error}. To finish, run the same "
+                "command again, and give --source-defaults-file the login of one of the source's administrators",
+                Reason.PRIVILEGES,
+            ) from error
+        recipient.lock()
+        return
     raise OperationError(
         f"{recipient.address} has the copy, but has not restarted within {seconds:.0f} s. Start it, and run the same "
         "command again to finish",

@@ -6,9 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.password_hashes import StoredPassword
 from kingbus_node.jobs.copies.own_extensions import Extensions, read_extensions
 
 _SAME: Final = (
@@ -28,6 +30,12 @@ class Administrator(NamedTuple):
     user: str
     plugin: str  # '' if it has two passwords
     password_hash: str  # in hex
+
+    def may_accept(self, login: Login) -> bool:
+        """Return False if the login is certain to fail. Only a server can check some kinds of password."""
+        password = StoredPassword(self.plugin, bytes.fromhex(self.password_hash))
+        is_remote = self.user == login.user and self.plugin not in ("auth_socket", "mysql_no_login")
+        return is_remote and (not password.is_password or password.matches(login.password))
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ The table is InnoDB, so `CommandRecord.statement` can be part of the transaction
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Any, Final, Self, TypeVar
@@ -40,7 +40,7 @@ CREATE_PLACEHOLDER: Final = (
 )
 """The statements that keep earlier releases away from a marked server. They leave a command's record as it is."""
 DROP: Final = f"DROP DATABASE IF EXISTS {JOURNAL_SCHEMA}"
-_RESTART_SETTINGS: Final = ("skip_replica_start", RESTART_MARK)
+RESTART_SETTINGS: Final = ("skip_replica_start", RESTART_MARK)
 
 _T = TypeVar("_T")
 
@@ -119,12 +119,12 @@ def unfinished_command(session: DbaSession) -> Command | None:
     return restart_mark(session) if values is None else Command(values["command"])
 
 
-def mark_restart(command: Command) -> tuple[str, ...]:
-    """Return the statements that make a MySQL server restart without replicating, and remember the command. A clone
-    deletes the journal, and keeps only the persisted settings.
+def mark_restart(command: Command, note: str = "") -> tuple[str, ...]:
+    """Return the statements that make a MySQL server restart without replicating, and remember the command and its
+    `note`. A clone deletes the journal, and keeps only the persisted settings.
     """
     return (
-        f"SET PERSIST_ONLY {RESTART_MARK} = {quote(f'kingbus {command}')}",
+        f"SET PERSIST_ONLY {RESTART_MARK} = {quote(f'kingbus {command} {note}'.rstrip())}",
         "SET PERSIST_ONLY skip_replica_start = ON",
     )
 
@@ -134,23 +134,29 @@ def replaced_by_mark(session: DbaSession) -> dict[str, str]:
     if restart_mark(session):  # an earlier run has replaced them
         return {}
     persisted = read_persisted(session)
-    return {name: persisted[name] for name in _RESTART_SETTINGS if name in persisted}
+    return {name: persisted[name] for name in RESTART_SETTINGS if name in persisted}
 
 
-def unmark_restart(own: Mapping[str, str]) -> list[str]:
-    """Return the statements that undo `mark_restart`. Both variables are read-only, so they keep their running values
-    until the next restart.
+def unmark_restart(own: Mapping[str, str], names: Sequence[str] = RESTART_SETTINGS) -> list[str]:
+    """Return the statements that undo `mark_restart`. The variables keep their running values until the next restart.
+    `names`: all that were persisted for the restart, with the mark last.
     """
     return [
         f"SET PERSIST_ONLY {name} = {quote(own[name])}" if name in own else f"RESET PERSIST IF EXISTS {name}"
-        for name in _RESTART_SETTINGS
+        for name in names
     ]
 
 
 def restart_mark(session: DbaSession) -> Command | None:
     """Return the command that `mark_restart` has recorded, until `unmark_restart`. Raises ServerError."""
-    mark = read_persisted(session).get(RESTART_MARK)
-    return next((command for command in Command if mark == f"kingbus {command}"), None)
+    mark = read_persisted(session).get(RESTART_MARK, "")
+    return next((command for command in Command if f"{mark} ".startswith(f"kingbus {command} ")), None)
+
+
+def restart_note(session: DbaSession) -> str:
+    """Return the note that `mark_restart` has recorded, or ''. Raises ServerError."""
+    command = restart_mark(session)
+    return read_persisted(session)[RESTART_MARK].removeprefix(f"kingbus {command}").strip() if command else ""
 
 
 def _read_row(session: DbaSession, number: int) -> str:

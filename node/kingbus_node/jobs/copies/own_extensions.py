@@ -4,7 +4,7 @@ them. Without them, a server whose options name their variables does not start a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -93,17 +93,16 @@ def install_again(session: DbaSession, own: Extensions) -> list[str]:
     return lost.names
 
 
-def option_unknown_after_clone(recipient: DbaSession, donor: DbaSession) -> str:
-    """Return a variable that the recipient's options set, and that it would not know with only the donor's extensions;
-    or ''.
+def option_unknown_after_clone(recipient: DbaSession, copied: Extensions, known: Collection[str]) -> str:
+    """Return a variable that the recipient's options set, and that it would not know with only the `copied`
+    extensions; or ''. `known`: the donor's variables.
     """
-    lost = read_extensions(recipient).beyond(read_extensions(donor))
+    lost = read_extensions(recipient).beyond(copied)
     if set(lost.names) <= {"clone"}:  # which the donor is about to get
         return ""
     options = recipient.query(
         "SELECT VARIABLE_NAME FROM performance_schema.variables_info "
         "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'DYNAMIC', 'PERSISTED') AND VARIABLE_NAME NOT LIKE 'clone%'"
     )
-    known = {name for name, _ in donor.query("SHOW GLOBAL VARIABLES")}
-    own = {name for name, _ in recipient.query("SHOW GLOBAL VARIABLES")}
-    return next((str(name) for (name,) in options if name in own - known), "")
+    unknown = set(recipient.variables()).difference(known)
+    return next((str(name) for (name,) in options if name in unknown), "")

@@ -1,4 +1,4 @@
-"""Chooses the dump that ``restore --into`` loads: from the archive, or a file."""
+"""Chooses the backup that ``restore --into`` loads: from the archive, or a file."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.copies.accounts import check_series
 from kingbus_node.jobs.copies.backups import BackupGoal, choose_backup, unusable
+from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.dump_file import DumpFile
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.recovery.restore.served_log import Restore
@@ -28,10 +30,17 @@ class PartialDump(SqlDump):
 
 
 def choose_dump(
-    restore: Restore, session: DbaSession, wanted: str | None, skipped: Collection[str], *, accept_partial: bool
-) -> tuple[SqlDump, ReplayStart]:
-    """Return the `wanted` backup, or the newest dump that has none of the `skipped` GTIDs and leads to the target, and
-    the start of its replay. Raises OperationError and StoreError.
+    restore: Restore,
+    session: DbaSession,
+    wanted: str | None,
+    skipped: Collection[str],
+    *,
+    accept_partial: bool,
+    clone_login: Login | None,
+) -> tuple[SqlDump | StoredClone, ReplayStart]:
+    """Return the `wanted` backup, or the newest one that has none of the `skipped` GTIDs and leads to the target, and
+    the start of its replay: for a clone, the earliest possible. For `clone_login`, see `choose_backup`. Raises
+    OperationError and StoreError.
     """
     if wanted is not None and not is_backup_id(wanted):
         if restore.state.metadata.by_position:
@@ -54,14 +63,17 @@ def choose_dump(
         if not covers(item, restore.state):
             raise _does_not_lead_there(backup)
         gtids = with_abandoned(backup.at_most, restore.state)
-        return _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
+        start = _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
+        if backup.at_least == backup.at_most:
+            return start
+        return _start(restore, with_abandoned(backup.at_least, restore.state), f"backup {item.id}", skipped)
 
     if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
     if not restore.state.metadata.by_position:
         if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
     time = None if restore.end is None else max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
     goal = BackupGoal(restore.state, time, partial(_check_manifest, restore))
-    return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal)
+    return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal, clone_login)
 
 
 def _check_manifest(restore: Restore, backup: Backup) -> None:

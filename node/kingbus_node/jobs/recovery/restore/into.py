@@ -12,17 +12,19 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import executed_from_json
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba import channel
-from kingbus_node.dbserver.dba.databases import prepared_xa
+from kingbus_node.dbserver.dba.databases import is_empty, prepared_xa
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.grant_tables import FLUSH_PRIVILEGES, activate_accounts
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
@@ -32,12 +34,15 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.copies import journal
-from kingbus_node.jobs.copies.fill import Phase, change_back, change_settings, replace_data
+from kingbus_node.jobs.copies.clone import StoredClone, bounds_problem, clone, put_back, stored_report
+from kingbus_node.jobs.copies.fill import Phase, SqlDump, change_back, change_settings, replace_data
 from kingbus_node.jobs.copies.load import end_earlier_load
+from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.jobs.copies.skipped import record_skipped, skipped_earlier
 from kingbus_node.jobs.recovery.restore.caveats import binlog_filter_warnings, float_warnings, numbering_warnings
+from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
 from kingbus_node.jobs.recovery.restore.listener import Listener
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestorePlanner, RestoreRequest
@@ -48,8 +53,12 @@ from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange, sche
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import check_binlogs, find_replay_start, has_gtid
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, drop_added_tables
+from kingbus_node.store.errors import StoreError
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
+
+_ONLY_OUR_WRITES: Final = {"super_read_only": "OFF", "read_only": "ON"}
+_NOT_CLONED: Final = (Reason.LOAD, Reason.BACKUP, Reason.REPLICATION)
 
 
 class RestoreInto:
@@ -87,7 +96,12 @@ class RestoreInto:
         """
         if plan.is_done:
             return [*self._notes(plan)]
-        listener = Listener(self._restore, self._session, plan, serve, listen, directory)
+        if isinstance(plan.dump, StoredClone):
+            plan = self._clone(plan, plan.dump, listen)
+        elif plan.note is not None:
+            plan = self._settle_clone(plan, None)
+        is_needed = not plan.has_replayed or plan.start.at is not None  # without GTIDs, the channel has the position
+        listener = Listener(self._restore, self._session, plan, serve, listen, directory) if is_needed else None
         record = _next_journal(plan)
         if plan.dump is not None:
             set_position(self._session, record, plan.start.at)
@@ -120,11 +134,65 @@ class RestoreInto:
             raise
         return notes
 
-    def _load(self, plan: RestorePlan, record: RestoreJournal, listener: Listener) -> None:
-        assert plan.dump is not None
+    def _clone(self, plan: RestorePlan, stored: StoredClone, listen: Address | None) -> RestorePlan:
+        """Clone the backup, and return the plan for the restarted server."""
+        session, login = self._session, self._session.login
+        if plan.note is not None:
+            plan = self._settle_clone(plan, None)
+        record = replace(_next_journal(plan), position="", boot=0)
+        change_settings(session, record, _ONLY_OUR_WRITES)
+        self._channel.remove()
+        session.run(FillReport().statement())
+        own = OwnParts.remember(session, record.command, [stored.login.user], keep_login=record.spare)
+        if own.accounts and not record.spare:
+            session.observer.note(
+                f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
+                "put them back, so if it ends before the server has restarted, create them again."
+            )
+        note = CloneNote.of(session, record)
+        try:
+            with outlasting_outages(self._restore.catalog.bucket, session.observer.check_interrupt):
+                clone(stored, session, record.command, listen, str(note))
+        except (OperationError, StoreError, OSError) as error:
+            # An interrupted clone may have finished all the same, and then needs its note.
+            if not isinstance(error, OperationError) or error.reason in _NOT_CLONED:
+                with contextlib.suppress(ServerError):  # the next run will do it
+                    session.run(*journal.create(session), record.statement(), _attach(own))
+                    note.remove(session)
+                    self._change_back(record, finished=plan.journal is None and is_empty(session))
+            raise
+        plan = self._settle_clone(RestorePlanner(self._restore, session, plan.request, note).after_clone(plan), own)
+        if record.spare:
+            session.login = login  # its account is back
+        if plan.journal is None or plan.journal.phase is not Phase.LOADED:
+            problem = bounds_problem(stored.backup, session, self._restore.state) or f"backup {stored.name} is gone"
+            raise OperationError(f"{problem}. Then run this again", Reason.POSITION)
+        return plan
+
+    def _settle_clone(self, plan: RestorePlan, own: OwnParts | None) -> RestorePlan:
+        """Replace a clone's note with the journal, and its donor's channels with the server's `own` parts."""
+        assert plan.note is not None
+        session, record = self._session, _next_journal(plan)
+        change_settings(session, record, _ONLY_OUR_WRITES)
+        channel.remove_channels(session)
+        report = FillReport()
+        if record.phase is Phase.LOADED:
+            report = stored_report(record.backup)
+            if abandoned := GtidSet.parse(record.start).beyond(read_position(session)):
+                session.run(f"SET GLOBAL {session.dialect.position_variable} = '+{abandoned}'")
+        if own is not None:
+            session.run(_attach(own))
+            put_back(session, own, report)
+            activate_accounts(session)
+        session.run(report.statement())
+        plan.note.remove(session)
+        return replace(plan, journal=record, note=None)
+
+    def _load(self, plan: RestorePlan, record: RestoreJournal, listener: Listener | None) -> None:
+        assert isinstance(plan.dump, SqlDump)
         assert plan.client is not None
         self._channel.remove()
-        if not plan.has_replayed:
+        if listener is not None and not plan.has_replayed:
             listener.try_connection()
         replace_data(
             self._session,
@@ -139,7 +207,7 @@ class RestoreInto:
             connections=plan.request.connections,
         )
 
-    def _replay(self, plan: RestorePlan, record: RestoreJournal, listener: Listener) -> None:
+    def _replay(self, plan: RestorePlan, record: RestoreJournal, listener: Listener | None) -> None:
         session = self._session
         if record.events is None:
             record.events = read_events(session)
@@ -151,6 +219,8 @@ class RestoreInto:
             activate_accounts(session)  # the dump's: without them, a replayed GRANT would fail
         record.phase = Phase.REPLAYING
         session.run(record.statement())
+        if listener is None:
+            return
         listener.point_channel(plan.start.at)
         if filters := self._channel.filters():
             record.fragile = True
@@ -250,6 +320,10 @@ class RestoreInto:
         # After half a load, a flush could lock everybody out.
         flush = [FLUSH_PRIVILEGES] if record.phase is Phase.REPLAYING and not record.tables else []
         change_back(session, record.settings, journal.delete(session) if finished else left.statement(), *flush)
+
+
+def _attach(own: OwnParts) -> str:
+    return journal.attach(journal.Attachment.OWN_PARTS, own)
 
 
 def _is_restored(plan: RestorePlan, table: TableName) -> bool:

@@ -10,9 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.clone import CloneFailedError
 from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.recovery.restore.into import RestoreInto
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes
@@ -35,6 +37,7 @@ class RestoreServerRequest:
     choices: RestoreRequest
     listen: Address | None = None  # None for a free port that the server can reach
     cache_dir: Path | None = None
+    source_defaults_file: Path | None = None
 
     @property
     def how_to_continue(self) -> str:
@@ -62,11 +65,12 @@ def restore_server(
 ) -> RestoreResult:
     """Load a backup into a server, and replay the binlogs up to the target. Nothing changes before `show_plan`."""
     config, login = context.archive_config, context.login
-    choices = replace(request.choices, managed=context.cluster.managed_servers())
+    logins = [login, *map(Login.read, filter(None, [request.source_defaults_file]))]
+    choices = replace(request.choices, managed=context.cluster.managed_servers(), source_login=logins[-1])
     with (
         workspace("restore", request.cache_dir, request.server, request.listen) as directory,
         closing(_await_target(context, request.target, directory)) as restore,
-        closing(log_in([login], request.server, context.observer, "--defaults-file", Job.FILL)) as session,
+        closing(log_in(logins, request.server, context.observer, "--source-defaults-file", Job.FILL)) as session,
     ):
         free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
         into = RestoreInto(restore, session)
@@ -75,13 +79,26 @@ def restore_server(
         if context.dry_run:
             return RestoreResult(plan, [] if plan.tables is None else [*plan.tables.notes()])
         try:
-            return RestoreResult(
-                plan, into.run(plan, config.serve, request.listen, directory), into.kept_mistakes(plan)
-            )
+            try:
+                notes = into.run(plan, config.serve, request.listen, directory)
+            except CloneFailedError as refusal:
+                plan = _plan_dump_instead(into, choices, refusal)
+                context.observer.note(f"A dump is loaded instead, because {refusal}.")
+                show_plan(plan, restore)
+                notes = into.run(plan, config.serve, request.listen, directory)
+            return RestoreResult(plan, notes, into.kept_mistakes(plan))
         except Disconnected as error:
             raise OperationError(
                 f"lost the connection to {request.server}: {error}. {request.how_to_continue}"
             ) from error
+
+
+def _plan_dump_instead(into: RestoreInto, choices: RestoreRequest, refusal: CloneFailedError) -> RestorePlan:
+    """Return the plan without clones, or raise the `refusal` if there is none."""
+    try:
+        return into.plan(replace(choices, takes_clones=False))
+    except OperationError as error:
+        raise refusal from error
 
 
 @contextmanager

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import assert_never
 
-from kingbus_node.archive.backups import is_backup_id
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, is_backup_id
+from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
+from kingbus_node.archive.format import ObjectError
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbState
@@ -17,7 +20,7 @@ from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.login import ClientProgram
+from kingbus_node.dbserver.dba.login import ClientProgram, Login
 from kingbus_node.dbserver.dba.position import anonymous_binlog, read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import (
@@ -32,16 +35,18 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.sessions import read_application_users
 from kingbus_node.dbserver.facts.variables import Variables, read_status
+from kingbus_node.jobs.copies.clone import StoredClone, bounds_problem
 from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.fill import Phase, SqlDump, has_partial_load, has_whole_load, preferred_dump
 from kingbus_node.jobs.copies.history import History, check_archive_history
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import find_client
 from kingbus_node.jobs.copies.resume import resume_position
-from kingbus_node.jobs.copies.roles import refuse_if_in_use
+from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.skipped import skipped_earlier
 from kingbus_node.jobs.copies.time_zone import constant_offset, lacks_gtid, refuse_zone_statements
 from kingbus_node.jobs.recovery.restore.choose_dump import PartialDump, choose_dump
+from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP, ServerContents, classify_contents
 from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.schema_changes import schema_changes
@@ -51,6 +56,7 @@ from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, 
 from kingbus_node.jobs.recovery.restore.tables.server import RestoredTables, list_tables
 from kingbus_node.jobs.recovery.restore.tables.survey import survey_tables
 from kingbus_node.serve.dump.mysql_start import writer_uuids
+from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.util.addresses import Address
 
@@ -66,6 +72,8 @@ class RestoreRequest:
     spare: bool = False  # the server only tests backups: it keeps its journal, and each run loads it again
     tables: Sequence[str] = ()  # valid patterns; none for the whole server
     connections: int = 0  # that load the backup; 0 for the default
+    source_login: Login | None = None  # for a clone, which brings the source's accounts; None for the session's
+    takes_clones: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,12 +84,13 @@ class RestorePlan:
     end: ExecutedSet
     target: Position  # `end`, or if the source had no GTIDs there, a file and position
     skipped: list[str]  # in MariaDB's case, in the order of the log
-    dump: SqlDump | None  # to load after emptying the server
-    client: ClientProgram | None  # loads it
+    dump: SqlDump | StoredClone | None  # to load after emptying the server
+    client: ClientProgram | None  # loads an SQL dump
     is_loaded: bool  # an earlier run has loaded all of `dump`, and has stopped at the comparison
     is_begun: bool  # an earlier run has loaded a part of `dump`, whose complete tables are kept
     tables: TableSelection | None  # None for the whole server
     journal: RestoreJournal | None  # of an unfinished restore
+    note: CloneNote | None  # of a clone that has yet to be settled
     variables: Variables  # as they are now
     settings: Settings  # to change
     fragile: bool  # see `RestoreJournal.fragile`
@@ -103,7 +112,10 @@ class RestorePlan:
 class RestorePlanner:
     """Makes the plan for one server."""
 
-    def __init__(self, restore: Restore, session: DbaSession, request: RestoreRequest) -> None:
+    def __init__(
+        self, restore: Restore, session: DbaSession, request: RestoreRequest, note: CloneNote | None = None
+    ) -> None:
+        """`note`: that of a clone which this run has just made."""
         self._restore, self._session, self._request = restore, session, request
         self._name = str(session.address)
         self._variables = session.variables()
@@ -112,6 +124,48 @@ class RestorePlanner:
         if self._journal is not None and self._journal.server_id not in ("", self._variables["server_id"]):
             # It has restarted, and so has its own settings again.
             self._journal = replace(self._journal, server_id="", settings={}, filters={})
+        self._note = note or CloneNote.read(session)
+        if self._note is not None:
+            self._journal = self._journal_of_clone(self._note)
+
+    def _journal_of_clone(self, note: CloneNote) -> RestoreJournal:
+        """Return the journal that a clone has deleted. The GTIDs were reset before it began, so any are the copy's."""
+        journal = note.as_journal()
+        if self._journal is not None:
+            journal.server_id, journal.settings = self._journal.server_id, self._journal.settings | journal.settings
+        if self._is_clone_of(note.backup):
+            journal.phase, journal.start = Phase.LOADED, str(self._position())
+        return journal
+
+    def _find_clone(self, backup_id: str) -> Backup | None:
+        catalog = self._restore.catalog
+        try:
+            backup = BackupStore(catalog.bucket, catalog.keys).get(backup_id)
+        except (NoObjectError, ColdObjectError, ObjectError):
+            return None
+        return backup if backup.kind is BackupKind.CLONE else None
+
+    def _is_clone_of(self, backup_id: str) -> bool:
+        backup = self._find_clone(backup_id)
+        return backup is not None and not bounds_problem(backup, self._session, self._restore.state)
+
+    def after_clone(self, plan: RestorePlan) -> RestorePlan:
+        """Return the rest of a plan whose clone has restarted the server. Raises as `plan`."""
+        assert self._journal is not None
+        start = plan.start
+        if self._journal.phase is Phase.LOADED:
+            start = find_replay_start(self._restore, self._position(), self._name, plan.skipped)
+        exact = exact_settings(self._variables, stored_variables(self._restore.state.metadata))
+        return replace(
+            plan,
+            start=start,
+            dump=None,
+            journal=self._journal,
+            note=self._note,
+            variables=self._variables,
+            settings=working_settings(self._session, self._variables, parallel=True) | exact,
+            fragile=bool(exact),
+        )
 
     def plan(self) -> RestorePlan:
         """Raises OperationError, ServerError and StoreError."""
@@ -121,13 +175,17 @@ class RestorePlanner:
             raise OperationError(
                 f"{self._name} is a {flavor} server, but the binlogs are from {state.flavor}", Reason.SETTINGS
             )
-        refuse_if_in_use(session, variables, self._request.managed)
+        # A clone has its donor's channels, but has not started them.
+        is_cloned = self._note and not any(one.receiving or one.applying for one in ReplicaChannel(session).others())
+        refuse_if_in_use(session, variables, self._request.managed, Use.REPLICA if is_cloned else None)
         self._refuse_source(end)
+        if self._note is not None:
+            self._refuse_own_writes(end)
         source = stored_variables(state.metadata)
         check_fixed_settings(session, variables, source, state.timestamp)
         skipped = self._skipped(end)
         dump, tables = None, None
-        if self._request.tables:
+        if self._request.tables and not self._continues_clone():
             dump, start, tables = self._plan_tables(skipped, end)
         elif resumed := self._start_on_server(skipped, end):
             start = resumed
@@ -136,18 +194,20 @@ class RestorePlanner:
         exact = exact_settings(variables, source)
         is_ordered = _has_one_order(start.position, end)
         accepts, key = self._request.accept_differences, "" if tables is None else tables.key
-        same = dump if self._journal is not None and self._journal.tables == key else None
+        sql = dump if isinstance(dump, SqlDump) else None
+        same = sql if self._journal is not None and self._journal.tables == key else None
         return RestorePlan(
             start=start,
             end=end,
             target=state.position or end,
             skipped=skipped,
             dump=dump,
-            client=None if dump is None else find_client(session),
+            client=None if sql is None else find_client(session),
             is_loaded=same is not None and has_whole_load(session, same, accept_differences=accepts),
             is_begun=same is not None and is_backup_id(same.name) and has_partial_load(session, same),
             tables=tables,
             journal=self._journal,
+            note=self._note,
             variables=variables,
             settings=working_settings(session, variables, parallel=is_ordered, by_position=start.at is not None)
             | exact,
@@ -157,12 +217,29 @@ class RestorePlanner:
             request=self._request,
         )
 
-    def _choose_dump(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump, ReplayStart]:
-        accepts = self._request.accept_differences
-        return choose_dump(self._restore, self._session, wanted, skipped, accept_partial=accepts)
+    def _continues_clone(self) -> bool:
+        journal = self._journal
+        return journal is not None and not (journal.spare or journal.tables) and bool(self._find_clone(journal.backup))
 
-    def _plan_tables(self, skipped: list[str], end: ExecutedSet) -> tuple[SqlDump | None, ReplayStart, TableSelection]:
-        """Return the part of a backup to load, unless the server has it; the start of the replay; and the tables."""
+    def _choose_dump(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
+        request, session = self._request, self._session
+        choose = partial(
+            choose_dump, self._restore, session, wanted, skipped, accept_partial=request.accept_differences
+        )
+        if request.tables and (wanted is None or is_backup_id(wanted)):
+            try:
+                return choose(clone_login=None)
+            except OperationError as error:
+                if error.reason is not Reason.BACKUP:
+                    raise
+        return choose(clone_login=(request.source_login or session.login) if request.takes_clones else None)
+
+    def _plan_tables(
+        self, skipped: list[str], end: ExecutedSet
+    ) -> tuple[SqlDump | StoredClone | None, ReplayStart, TableSelection | None]:
+        """Return the part of a backup to load, unless the server has it; the start of the replay; and the tables,
+        unless there is only a clone, which has no parts.
+        """
         session, journal, wanted = self._session, self._journal, parse_patterns(self._request.tables)
         state, reached = self._restore.state, RestoredTables.read(session)
         is_same = reached == RestoredTables(wanted.include, str(state.position or end), tuple(skipped))
@@ -173,6 +250,10 @@ class RestorePlanner:
             raise reached.refusal(session)
         self._check_journal_for_tables(end)
         dump, start = self._choose_dump_again(skipped)
+        if isinstance(dump, StoredClone):
+            if is_filled and reached is not None:
+                raise reached.refusal(session)
+            return dump, start, None
         contents = DumpContents(dump, session.tick)
         tables = survey_tables(self._restore, wanted, contents.definitions(), start, skipped, session.tick)
         if is_filled and reached is not None:
@@ -198,7 +279,7 @@ class RestorePlanner:
             )
         self._refuse_writes_since_load(end)
 
-    def _choose_dump_again(self, skipped: list[str]) -> tuple[SqlDump, ReplayStart]:
+    def _choose_dump_again(self, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
         """Choose a dump, and prefer that of an unfinished restore to any that was taken since."""
         journal, wanted = self._journal, self._request.backup
         if wanted == NO_BACKUP:
@@ -206,7 +287,7 @@ class RestorePlanner:
         earlier = preferred_dump(self._session, accept_differences=self._request.accept_differences)
         if self._request.tables and journal is not None and journal.phase is not Phase.LOADING:
             earlier = journal.backup
-        if wanted is None and is_backup_id(earlier):
+        if wanted is None and is_backup_id(earlier) and not self._find_clone(earlier):
             with suppress(OperationError):
                 return self._choose_dump(earlier, skipped)
         return self._choose_dump(wanted, skipped)
@@ -343,7 +424,9 @@ class RestorePlanner:
 
     def _start_of_user_data(self, skipped: list[str], end: ExecutedSet) -> ReplayStart:
         start = self._start_by_gtid(skipped)
-        if self._request.backup not in (None, NO_BACKUP) and not has_reached(start.position, end):
+        wanted = self._request.backup or NO_BACKUP
+        # On a server that ignores persisted settings, a run that is killed during the restart leaves only the clone.
+        if wanted != NO_BACKUP and not has_reached(start.position, end) and not self._is_clone_of(wanted):
             raise OperationError(
                 f"{self._name} has data, so no backup is loaded into it. Use an empty server, or to replay from its "
                 "own GTIDs, leave out --backup",
@@ -448,6 +531,8 @@ class RestorePlanner:
 
     def _position(self) -> ExecutedSet:
         """Return the GTIDs that describe the server's data."""
+        if self._note is not None:
+            return with_abandoned(read_position(self._session), self._restore.state)
         if not self._session.dialect.has_separate_position:
             return read_position(self._session)
         gtids = read_gtids(self._session)

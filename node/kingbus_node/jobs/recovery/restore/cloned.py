@@ -1,0 +1,60 @@
+"""Carries the state of ``restore --into`` across a clone, which deletes the journal and restarts the server. Only the
+persisted settings outlast that, so the state is the note of the journal's restart mark. Functions raise ServerError.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import astuple, dataclass
+from typing import Final, Self
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.jobs.copies import journal
+from kingbus_node.jobs.copies.fill import Phase
+from kingbus_node.jobs.recovery.restore.record import RestoreJournal
+
+_ACCESS: Final = ("read_only", "super_read_only")
+_PERSISTED: Final = ("super_read_only", *journal.RESTART_SETTINGS)
+
+
+@dataclass(frozen=True, slots=True)
+class CloneNote:
+    """The part of a restore's journal that a clone must not lose. The order of the fields is stored."""
+
+    backup: str
+    spare: bool
+    access: list[str]  # the original values of `_ACCESS`
+    persisted: dict[str, str]  # those of `_PERSISTED` that the server had itself
+
+    @classmethod
+    def of(cls, session: DbaSession, record: RestoreJournal) -> Self:
+        """Return the note for a server that has no restart mark yet."""
+        originals, persisted = session.variables().updated(record.settings), read_persisted(session)
+        own = {name: persisted[name] for name in _PERSISTED if name in persisted}
+        return cls(record.backup, record.spare, [originals[name] for name in _ACCESS], own)
+
+    @classmethod
+    def read(cls, session: DbaSession) -> Self | None:
+        """Return the note that an earlier run has left, if any. Also raises OperationError."""
+        if journal.restart_mark(session) is not journal.Command.RESTORE:
+            return None
+        try:
+            return cls(*json.loads(journal.restart_note(session)))
+        except (ValueError, TypeError) as error:
+            text = f"cannot read the mark of an unfinished restore on {session.address}. Use a new server"
+            raise OperationError(text, Reason.UNFINISHED) from error
+
+    def __str__(self) -> str:
+        return json.dumps(astuple(self), separators=(",", ":"))
+
+    def as_journal(self) -> RestoreJournal:
+        """Return the journal of a server whose copy has yet to be checked."""
+        settings = dict(zip(_ACCESS, self.access, strict=True))
+        return RestoreJournal(Phase.LOADING, self.backup, settings=settings, spare=self.spare)
+
+    def remove(self, session: DbaSession) -> None:
+        """Put the server's persisted settings back. Write the journal first."""
+        if session.can_persist:
+            session.run(*journal.unmark_restart(self.persisted, _PERSISTED))
