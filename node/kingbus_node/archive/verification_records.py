@@ -11,7 +11,7 @@ class VerificationOutcome(StrEnum):
     """The values are stored, and are those of ``-o json``."""
 
     VERIFIED = "verified"
-    NOT_COMPARED = "not_compared"  # it was loaded, but there are no fingerprints
+    NOT_COMPARED = "not_compared"  # it was loaded, but no fingerprints are at or after it
     UNLOADABLE = "unloadable"  # the load failed, or gave other data than the backup's own fingerprints
     FAILED = "failed"  # the replay failed, or gave other data than the next backup's fingerprints
 
@@ -32,6 +32,7 @@ class VerificationRecord:
     server: str  # HOST:PORT of the spare server
     archive: str  # the name of the archive at that time
     problem: str = ""
+    tables_read: int = 0  # to their end, on the spare server. Earlier releases did not count them
 
 
 def last_verified(records: Sequence[VerificationRecord]) -> VerificationRecord | None:

@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from kingbus_node.archive.backups import BackupKind
 from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.cli import output
 from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain
@@ -34,6 +35,10 @@ def _describe(chain: BackupChain, plan: RestorePlan, server: Address) -> Iterato
         yield "  Delete the data of the last verification."
     details = f"{output.utc(first.started)}, {output.size(first.bytes)}"
     yield f"  Load backup {first.id} ({details}). It replaces the accounts, except for this login."
+    if first.kind is BackupKind.CLONE:
+        yield "  Restart the server, because the backup is a clone."
+    if not last.has_fingerprints:
+        yield "  Read every table. No backup has fingerprints to compare them with."
     if first.has_fingerprints:
         yield "  Compare with its fingerprints."
     if not chain.is_single:
@@ -55,7 +60,11 @@ def print_verification(result: VerificationResult, form: output.Format) -> None:
     if record.outcome is VerificationOutcome.VERIFIED:
         lines = [f"Verified {subject}: all {report.tables + report.objects:,} tables and other objects are equal."]
     elif record.outcome is VerificationOutcome.NOT_COMPARED:
-        lines = [f"Restored {subject}, but it was not compared: it has no fingerprints. Take a new backup."]
+        tables = output.counted(record.tables_read, "table")
+        lines = [
+            f"Restored {subject} and read {tables}, but it was not compared: it has no fingerprints.",
+            "For a comparison, take a dump, and verify again.",
+        ]
     else:
         lines = [f"Not verified: {subject}.", *(f"  {difference}" for difference in report.differences)]
     fields = {

@@ -86,14 +86,25 @@ def test_cut_is_before_the_file_of_the_oldest_kept_backup(make, cluster, flavor)
         (f"{SOURCE_UUID}:1-3:5-9", {}),
         (3, {"kind": BackupKind.COMMAND, "gtids_after": f"{SOURCE_UUID}:1-9"}),
         (3, {"kind": BackupKind.COMMAND, "gtids_after": f"{SOURCE_UUID}:1-99"}),
+        (3, {"kind": BackupKind.CLONE, "gtids_after": f"{SOURCE_UUID}:1-9"}),
     ],
-    ids=["lagging", "with a hole", "command", "command that is ahead"],
+    ids=["lagging", "with a hole", "command", "command that is ahead", "clone"],
 )
 def test_newer_backup_keeps_the_first_transaction_that_it_may_lack(make, gtids, fields):
     archive = make()
     archive.add(9)
     archive.add(gtids, **fields)
     assert prune(archive)["before"] == "binlog.000002"
+
+
+@pytest.mark.parametrize(("rare", "usual"), [(BackupKind.DUMP, BackupKind.CLONE), (BackupKind.CLONE, BackupKind.DUMP)])
+def test_newest_backup_of_each_method_stays_with_its_binlogs(make, rare, usual):
+    archive = make()
+    _, kept = (archive.add(gtids, kind=rare) for gtids in (1, 3))
+    for gtids in (7, 9, 11):
+        archive.add(gtids, kind=usual)
+    assert prune(archive)["kept_for"] == f"backup {kept}"
+    assert archive.states() == ["usable"] * 3
 
 
 def test_backup_keeps_a_domain_that_began_after_it(make):

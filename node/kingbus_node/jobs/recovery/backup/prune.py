@@ -65,7 +65,7 @@ def surplus_backups(listed: Sequence[ListedBackup], keep: int) -> list[ListedBac
 
     The newest `keep` usable ones stay, or if there are fewer, the newest without binlogs as well. Others do not count:
     one that is ahead may be of another server, and never become usable. The newest usable one of each kind stays too,
-    because only a dump can be loaded by ``kingbus restore``. If none is usable, nothing is deleted. Backups of other
+    because a clone is the fastest, and a dump fits any server. If none is usable, nothing is deleted. Backups of other
     archives, and those whose manifest cannot be read, are not ours to judge: the key may just be missing here.
     """
     own = [item for item in listed if item.backup is not None and item.state is not BackupState.OTHER_ARCHIVE]

@@ -1,18 +1,31 @@
-"""Asks the running cluster which host takes a scheduled backup, and into which archive."""
+"""Decides whether a scheduled backup is due, which host takes it, and into which archive."""
 
 from __future__ import annotations
 
 import json
+import time
 from typing import Final
 
 from kingbus_node.admin.status import admin_url
 from kingbus_node.api.client import AdminClient
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.usable_backups import BackupState, list_backups
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.waiting import polling
 
 _ELECTION_WAIT: Final = 60.0
+_EARLY: Final = 0.05  # of a period. Without it, a nightly job would find last week's dump a few seconds too young
+
+
+def recent_backup(catalog: ArchiveCatalog, kind: BackupKind, period: float) -> Backup | None:
+    """Return the newest usable backup of a kind from the last `period` seconds. Raises StoreError and OSError."""
+    oldest = new_backup_id(max(0.0, time.time() - period * (1 - _EARLY)))
+    ids = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if key > oldest]
+    usable = (item.backup for item in reversed(list_backups(catalog, ids=ids)) if item.state is BackupState.USABLE)
+    return next((backup for backup in usable if backup is not None and backup.kind is kind), None)
 
 
 def own_client(config: Config) -> AdminClient:

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, covers, list_backups, position_of
+from kingbus_node.archive.verification_records import VerificationOutcome
 from kingbus_node.archive.verify import Range
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -23,7 +24,7 @@ _POLL_INTERVAL: Final = 1.0
 
 
 class BackupChain(NamedTuple):
-    """Two dumps, or one twice, and the log that ends at the second. The receiver closes `restore`."""
+    """A backup and a later dump, or one backup twice, and the log up to the second. The receiver closes `restore`."""
 
     first: Backup
     last: Backup
@@ -43,6 +44,11 @@ class _Candidate(NamedTuple):
     def end(self) -> int:
         """The last entry of its binlogs."""
         return self.binlogs.until.state.index
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the last verification that loaded it, or compared with it, has found all equal."""
+        return any(record.outcome is VerificationOutcome.VERIFIED for record in self.listed.verifications[-1:])
 
 
 def await_backups(
@@ -77,29 +83,34 @@ def choose_chain(
     wanted: str | None,
     open_restore: Callable[[RestoreTarget], Restore],
 ) -> BackupChain:
-    """Return the chain that ends at the newest dump with fingerprints, or that begins with the backup `wanted`. A dump
-    stands alone if the binlogs connect it with no other. Raises OperationError and StoreError.
+    """Return the chain that ends at the newest dump with fingerprints, or that begins with the backup `wanted`. A
+    backup stands alone if the binlogs connect it with no such dump. So does a clone that is newer than that dump, once
+    the dump has been verified. Raises OperationError and StoreError.
     """
 
     def restore_to(dump: _Candidate) -> Restore:
         return open_restore(RestoreTarget(position=position_of(catalog, dump.backup, dump.binlogs)))
 
-    dumps = [
+    loadable = [
         _Candidate(item.backup, item.range, item)
         for item in listed
-        if item.state in _TO_TRY and item.backup and item.range and item.backup.kind is BackupKind.DUMP
+        if item.state in _TO_TRY and item.backup and item.range and item.backup.kind is not BackupKind.COMMAND
     ]
-    with_fingerprints = [dump for dump in dumps if dump.backup.has_fingerprints]
-    firsts = [dump for dump in dumps if wanted in (None, dump.backup.id)]
+    with_fingerprints = [one for one in loadable if one.backup.has_fingerprints]
+    firsts = [one for one in loadable if wanted in (None, one.backup.id)]
     if not firsts:
         raise _nothing_to_verify(listed, wanted)
     if wanted is None:
-        alone = last = (with_fingerprints or dumps)[-1]
+        alone = last = (with_fingerprints or loadable)[-1]
+        if loadable[-1].backup.kind is BackupKind.CLONE and last.is_verified:
+            alone = last = loadable[-1]
     else:
         (alone,) = firsts
         later = (dump for dump in with_fingerprints if dump.backup.id > wanted and dump.end == alone.end)
         last = next(later, alone)
     restore = restore_to(last)
+    if last.backup.kind is BackupKind.CLONE:  # it has nothing that an earlier backup could be compared with
+        return BackupChain(last.backup, last.backup, restore)
     # A replica that commits in another order than the log can have GTIDs that no position of the log has.
     gtids = with_abandoned(last.backup.at_most, restore.state)
     if last.backup.anchor is not None or compare(gtids, restore.state).has_reached():
@@ -119,7 +130,7 @@ def _nothing_to_verify(listed: Sequence[ListedBackup], wanted: str | None) -> Op
         return OperationError(
             missing if wanted is None else f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP
         )
-    problem = named[-1].problem or "it is not an SQL dump"
+    problem = named[-1].problem or "it is not an SQL dump or a clone"
     others = ", nor can an older one" if named[:-1] else ""
     return OperationError(
         f"backup {named[-1].id} cannot be verified{others}: {problem}. See `kingbus backup list`", Reason.BACKUP

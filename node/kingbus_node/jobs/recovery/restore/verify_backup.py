@@ -20,6 +20,8 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.fingerprints.model import Kind, ObjectName
+from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
+from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.provider_objects import is_provider_account
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.journal import Command
@@ -38,13 +40,14 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.startup import free_large_buffers
 
 _UNLOADABLE: Final = (Reason.LOAD, Reason.BACKUP, Reason.DIFFERS)
+_READERS: Final = 4  # connections
 _SHOWN: Final = 3  # differences in a record, which status shows
 
 
 @dataclass(frozen=True, slots=True)
 class VerifyRequest:
     server: Address
-    backup: str | None = None  # to load; None for the one before the newest
+    backup: str | None = None  # to load; None lets `choose_chain` choose
     connections: int = 0
     listen: Address | None = None
     cache_dir: Path | None = None
@@ -95,6 +98,7 @@ class _Verifier:
         self._into = RestoreInto(chain.restore, session)
         self._report = FillReport(origin=chain.first.id)
         self._is_loaded = False
+        self._tables_read = 0  # without a comparison
         self.plan = self._into.plan(
             RestoreRequest(chain.first.id, managed=managed, spare=True, connections=connections)
         )
@@ -133,7 +137,9 @@ class _Verifier:
         session, last = self._session, self._chain.last
         self._is_loaded, self._report = True, FillReport.read(session)
         kept = [*self._report.kept_accounts, *self._keep_login()]
-        if self._chain.is_single:  # the restore has compared it after the load
+        if not last.has_fingerprints:
+            self._read_tables()
+        if self._chain.is_single:  # the restore has compared it after the load, if that is possible
             return
         self._report = FillReport(origin=last.id, kept_accounts=kept)
         try:
@@ -146,6 +152,23 @@ class _Verifier:
             session.observer.step(f"Compare {session.address} with {last.id}")
             scope = _is_logged if last.server == self._chain.first.server else _is_shared
             compare_load(session, self._report, expected, accept_differences=False, scope=scope)
+
+    def _read_tables(self) -> None:
+        """Read every row, as a comparison would. The server checks each page that it reads."""
+        session = self._session
+
+        def tick(done: int, total: int) -> None:
+            session.observer.progress("Reading", done, total, "tables")
+            session.keep_alive()
+
+        session.observer.step(f"Read every table of {session.address}")
+        try:
+            with Snapshot(partial(session.login.connect, session.address), connections=_READERS, tick=tick) as snapshot:
+                snapshot.begin()
+                self._tables_read = len(take_fingerprints(snapshot, lambda name: name.kind is Kind.TABLE).objects)
+        except (QueryError, Refused) as error:
+            self._is_loaded = False
+            raise OperationError(f"cannot read the tables of {session.address}: {error}", Reason.LOAD) from error
 
     def _keep_login(self) -> list[str]:
         """Undo what the replay has done to the server's own accounts, such as the one that the next run logs in with.
@@ -172,6 +195,7 @@ class _Verifier:
             server=str(self._session.address),
             archive=chain.restore.catalog.parts[-1].name,
             problem=problem,
+            tables_read=self._tables_read or self._report.tables,
         )
 
 
