@@ -6,6 +6,8 @@ For each seed:
 2. The copy becomes a replica. While clients write, `replicas verify` must find it equal.
 3. Two thirds of its objects get one unlogged change each. `replicas verify` must name exactly those.
 
+Releases with clones then repeat each seed with one. It must be refused until the tables outside InnoDB are gone.
+
 A failure prints the options that repeat it, with only the parts of the schema that it concerns.
 """
 
@@ -21,17 +23,18 @@ import sys
 import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 from support.random_data.dice import TRAITS, install_named_zone
 from support.random_data.objects import ACCOUNT_HOST
-from support.random_data.oracle import Aspect, Contents, Subject, differences, read_contents
+from support.random_data.oracle import SYSTEM_SCHEMAS, Aspect, Contents, Subject, differences, read_contents
 from support.random_data.parts import Part, refusal
 from support.random_data.schema import RandomSchema, remove_schema
-from support.random_data.session import RawSession
+from support.random_data.session import RawSession, quote_name
 from support.servers.archives import wait_gtids_archived
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report, progress_printer, temporary_pool
+from support.servers.object_store import ObjectStore
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dialect import Dialect
@@ -39,6 +42,7 @@ from kingbus_node.dbserver.fingerprints.model import ObjectName
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from stress.clones import CLONE_RELEASES, Clones
 
 _COMMAND_SECONDS = 240
 _WRITES = 100
@@ -60,7 +64,7 @@ class Copies:
 
     def __init__(self, pool: Pool, release: str, copy_release: str = "", without: Collection[str] = ()) -> None:
         self._without = without
-        self._options = [f"--release={release}", *(f"--without={trait}" for trait in without)]
+        self._options = ["--method=dump", f"--release={release}", *(f"--without={trait}" for trait in without)]
         self._options += [f"--copy-release={copy_release}"] if copy_release else []
         self._source, self._copy = pool.server(release), pool.server(copy_release or release)
         for server in (self._source, self._copy):
@@ -89,6 +93,7 @@ class Copies:
             failure.parts = failure.parts or sorted(only)
             failure.add_note(self._describe(seed, schema, failure.parts))
             raise
+        tables = [rows for subject, rows in expected.items() if subject.aspect is Aspect.ROWS]  # those that are left
         rows = sum(table.total() for table in tables)
         return f"{len(tables)} tables with {rows} rows are equal, also under {writes} writes; {changes} changes found"
 
@@ -223,6 +228,49 @@ class Copies:
         )
 
 
+class CloneCopies(Copies):
+    """The same with a clone as the backup."""
+
+    def __init__(self, pool: Pool, store: ObjectStore, release: str, seed: int, without: Collection[str] = ()) -> None:
+        self._without = without
+        self._options = ["--method=clone", f"--release={release}", *(f"--without={trait}" for trait in without)]
+        self._clones = clones = Clones(pool, store, release, seed)
+        self._source, self._copy, self._dba = clones.server(), clones.server(), clones.dba
+        for server in (self._source, self._copy):
+            install_named_zone(server)
+        self._node = pool.node(self._source, {"archive": clones.archive})
+
+    def _check_restore(self, schema: RandomSchema, expected: Contents) -> None:
+        wait_gtids_archived(self._source, self._node)
+        self._drop_other_engines(schema, expected)
+        try:
+            backup = self._clones.back_up(self._source)
+            wait_gtids_archived(self._source, self._node)
+            self._clones.restore(self._copy, f"--backup={backup}")
+        except AssertionError as error:
+            raise Failure(str(error)) from error
+        self._copy.sql(schema.copy_settings)  # it has restarted
+        if found := _without_counters(self._copy_differences(read_contents(self._source))):
+            raise _differing("the restored clone differs", found, schema)
+
+    def _drop_other_engines(self, schema: RandomSchema, contents: Contents) -> None:
+        """Check that a clone is refused while it would lack rows, and then drop those tables with their parts."""
+        with RawSession(self._source, logged=True) as session:
+            found = session.texts(
+                "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE ENGINE <> 'InnoDB'"
+            )
+            tables = {name: database for database, name in found if database not in SYSTEM_SCHEMAS}
+            if any(one.aspect is Aspect.ROWS and one.name in tables and rows for one, rows in contents.items()):
+                backup = self._run([*backup_arguments(self._source), "--method=clone"])
+                if backup.returncode != 1 or "InnoDB" not in backup.stderr:
+                    raise Failure(f"a clone was not refused for {[*tables]}:\n{backup.stderr}")
+            for name, database in tables.items():
+                session.run(f"DROP TABLE {quote_name(database, name)}")
+        for subject in [subject for subject in contents if subject.name in tables]:
+            del contents[subject]
+        schema.parts = {number: part for number, part in schema.parts.items() if tables.keys().isdisjoint(part.names)}
+
+
 def _named(part: Part, named: list[str]) -> bool:
     """Return whether one of a part's objects is among the names that a command has printed."""
     ours = {str(ObjectName.of_table(part.database, name)) for name in part.names}
@@ -243,17 +291,22 @@ def _differing(problem: str, found: Mapping[Subject, str], schema: RandomSchema)
     return Failure("\n".join([f"{problem}:", *lines]), (schema.part_of(subject.name) for subject in found))
 
 
-def _run_seeds(args: argparse.Namespace, release: str, log: Report) -> int:
+def _run_seeds(args: argparse.Namespace, release: str, method: str, log: Report) -> int:
     """Check the seeds on one release, and return how many of them failed."""
     failures = 0
-    with temporary_pool("copies", lean=True) as pool:
-        copies = Copies(pool, release, args.copy_release, args.without)
+    with temporary_pool("copies", lean=True) as pool, ExitStack() as stack:
+        if method == "clone":
+            store = ObjectStore(pool.directory / "store")
+            stack.callback(store.stop)
+            copies = CloneCopies(pool, store.start(), release, args.seed, args.without)
+        else:
+            copies = Copies(pool, release, args.copy_release, args.without)
         for seed in range(args.seed, args.seed + args.rounds):
             try:
-                log(f"{release}, seed {seed}: {copies.check(seed, args.only)}")
+                log(f"{release}, {method}, seed {seed}: {copies.check(seed, args.only)}")
             except Failure as error:
                 failure = copies.shrink(seed, error) if args.shrink else error
-                log("\n".join([f"{release}, seed {seed} FAILED: {failure}", *failure.__notes__]))
+                log("\n".join([f"{release}, {method}, seed {seed} FAILED: {failure}", *failure.__notes__]))
                 failures += 1
     return failures
 
@@ -267,11 +320,17 @@ def main() -> None:
     parser.add_argument("--only", type=int, action="append", default=[], help="create only this part of the schema")
     parser.add_argument("--without", action="append", choices=TRAITS, default=[], help="leave this kind of data out")
     parser.add_argument("--shrink", action="store_true", help="look for the fewest parts that show a failure")
+    parser.add_argument("--method", choices=("dump", "clone"), help="default: both")
     args, log = parser.parse_args(), progress_printer()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the commands of a background job would ignore it
     releases = args.release or list(RELEASES)
-    failures = sum(_run_seeds(args, release, log) for release in releases)
-    log(f"{failures} of {args.rounds * len(releases)} seeds failed")
+    runs = [(release, "dump") for release in releases if args.method != "clone"]
+    if args.method != "dump" and not args.copy_release:
+        runs += [(release, "clone") for release in releases if release in CLONE_RELEASES]
+    if not runs:
+        parser.error(f"clones need one of {', '.join(CLONE_RELEASES)}, and no --copy-release")
+    failures = sum(_run_seeds(args, release, method, log) for release, method in runs)
+    log(f"{failures} of {args.rounds * len(runs)} seeds failed")
     sys.exit(1 if failures else 0)
 
 

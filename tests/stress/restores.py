@@ -4,6 +4,8 @@ takes back large mistakes on the source. `make restores` runs many rounds, and t
 
 Each command is killed at random moments, and then run again. Backups are taken under load. The node is down for the
 first third of the points, so it receives those late and in large entries. It and the source are gone for the restores.
+
+On MySQL, shorter runs with clones follow, one for each release that has them.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import subprocess
 from collections.abc import Sequence
@@ -33,6 +36,7 @@ from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, sear
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import status
 from kingbus_node.demo.waiting import wait_until
+from stress.clones import CLONE_RELEASES, Clones
 from stress.restore_history import MISTAKEN_TABLE, History, State, differences, read_state, with_only
 
 _BACKUP_EVERY = 7
@@ -58,6 +62,8 @@ class Point(NamedTuple):
 
 class Restores:
     """A source with its history, and one server that is emptied for each restore."""
+
+    _has_undos = True
 
     def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor, seed: int) -> None:
         self._pool = pool
@@ -124,6 +130,9 @@ class Restores:
             return False
         return json.loads(text(server.value("SELECT json FROM kingbus_restore.journal WHERE id = 2")))["gtids"] is None
 
+    def _back_up(self) -> None:
+        self._commands.run(backup_arguments(self._source))
+
     def _undo(self, node: NodeProcess) -> None:
         """Make a large mistake, change another column of its rows, and undo it while the clients write."""
         history = self._history
@@ -147,10 +156,10 @@ class Restores:
                         wait_gtids_archived(source, node)  # from now on the node records times
                 if number % _BACKUP_EVERY == 0 or number == rounds - 1:
                     report(f"a backup before point {number + 1}")
-                    self._commands.run(backup_arguments(source))
+                    self._back_up()
                 if number == 0 and rounds >= 3:
                     node.kill()
-                if node.running:
+                if node.running and self._has_undos:
                     report(f"an undo before point {number + 1}")
                     self._undo(node)
                 history.change_definitions()
@@ -191,6 +200,38 @@ class Restores:
         return found[0][0]
 
 
+class CloneRestores(Restores):
+    """The same history with clones as its only backups, and a new server for each restore."""
+
+    _has_undos = False  # they use no backup
+
+    def __init__(self, pool: Pool, store: ObjectStore, release: str, seed: int) -> None:
+        self._pool, self._rng = pool, random.Random(seed)
+        self._clones = clones = Clones(pool, store, release, seed)
+        self._archive, self._commands, self._source = clones.archive, clones.commands, clones.server()
+        self._history = History(self._source, random.Random(self._rng.random()))
+
+    def run(self, rounds: int, report: Report) -> None:
+        points = self._write_history(rounds, report)
+        for number, point in enumerate(points):
+            target = point.target or f"--before-gtid={self._search(points[number:])}"
+            report(f"{number + 1}: {target}")
+            server = self._clones.server()
+            settings = _settings(server)
+            self._clones.restore(server, target)
+            after = {name: value for name, value in _settings(server).items() if name in settings}  # without plugins'
+            found = differences(point.state, read_state(server)) + differences(settings, after)
+            assert not found, "\n".join([*found, self._commands.transcript])
+            assert (status(server), server.value("SELECT @@event_scheduler")) == (None, "OFF")
+            server.kill()
+            shutil.rmtree(server.data)
+        report(f"killed: {dict(self._commands.kills)}")
+        report("".join([f"{len(self._clones.refusals)} clones were refused", *self._clones.refusals]))
+
+    def _back_up(self) -> None:
+        self._clones.back_up(self._source)
+
+
 def _has_table(server: Server, name: str) -> bool:
     where = f"table_schema = 'shop' AND table_name = '{name}'"
     return bool(server.sql(f"SELECT table_name FROM information_schema.tables WHERE {where}"))
@@ -220,17 +261,26 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=50)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--method", choices=("dump", "clone"), help="default: both")
+    parser.add_argument("--clone-rounds", type=int, default=10, help="for each release")
+    parser.add_argument("--release", action="append", choices=CLONE_RELEASES, help="of the clones; default: all")
     args = parser.parse_args()
+    if args.method == "clone" and args.flavor is not Flavor.MYSQL:
+        parser.error("only MySQL has clones")
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the commands of a background job would ignore it
     log = progress_printer()
-    log(f"seed {args.seed}, {args.flavor}, {args.rounds} restores")
-    with temporary_pool("restores") as pool:
-        store = ObjectStore(pool.directory / "store")
-        try:
-            Restores(pool, store.start(), args.flavor, args.seed).run(args.rounds, log)
-        finally:
-            store.stop()
-    log(f"all is equal: {args.rounds} of {args.rounds}")
+    runs = [] if args.method == "clone" else [(Restores, args.flavor, args.rounds)]
+    if args.method != "dump" and args.flavor is Flavor.MYSQL:
+        runs += [(CloneRestores, name, min(args.rounds, args.clone_rounds)) for name in args.release or CLONE_RELEASES]
+    for kind, servers, rounds in runs:
+        log(f"seed {args.seed}, {servers}, {rounds} restores{' of clones' if kind is CloneRestores else ''}")
+        with temporary_pool("restores") as pool:
+            store = ObjectStore(pool.directory / "store")
+            try:
+                kind(pool, store.start(), servers, args.seed).run(rounds, log)
+            finally:
+                store.stop()
+        log(f"all is equal: {rounds} of {rounds}")
 
 
 if __name__ == "__main__":

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import re
-import shutil
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,12 +9,12 @@ from support.servers.chain import SOURCE, Chain
 from support.servers.compare_files import assert_files_equal
 from support.servers.compatibility import Reads
 from support.servers.fixtures import Pool
+from support.servers.keyring import with_keyring
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings
-from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.servers.instance import Options
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 
 ENCRYPTED = "binlog encrypted at rest"
@@ -123,34 +119,14 @@ def test_a_mariadb_source_that_compresses_all_events(pool: Pool, reads: Reads) -
     check(Chain.start(pool, Flavor.MARIADB, options=options), reads, "compressed events (log_bin_compress)")
 
 
-def test_a_mysql_source_whose_binlog_is_encrypted_at_rest(pool: Pool, tmp_path: Path, reads: Reads) -> None:
+def test_a_mysql_source_whose_binlog_is_encrypted_at_rest(pool: Pool, reads: Reads) -> None:
     """The server needs a keyring component, so it runs from a directory with a manifest that loads one."""
-    source = pool.add(with_keyring(tmp_path / "programs", tmp_path / "source"))
+    source = with_keyring(pool.new_server("mysql-9.7", {"binlog-encryption": "ON"})).start()
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     check(chain, reads, ENCRYPTED)
     name = source.binary_logs()[0]
     assert (source.data / name).read_bytes()[:4] == b"\xfdbin"
     assert source.table("SHOW BINARY LOGS")[0]["Encrypted"] == "Yes"
-
-
-def with_keyring(programs: Path, directory: Path) -> Server:
-    """Create a MySQL server with component_keyring_file and binlog_encryption."""
-    binaries = ensure("mysql-9.7")  # Debian's build, whose loader lets us choose where it looks for its manifest
-    script = binaries.server.read_text()
-    (plugins,) = re.findall(r"--plugin-dir=(\S+)", script)
-    (name,) = re.findall(r"--argv0 (\S+)", script)
-    ours, server = programs / "plugins", programs / "mysqld"
-    ours.mkdir(parents=True)
-    shutil.copy(Path(plugins) / "component_keyring_file.so", ours)
-    for path, content in (
-        (programs / "mysqld.my", {"components": "file://component_keyring_file"}),
-        (ours / "component_keyring_file.cnf", {"path": str(directory / "data" / "keyring"), "read_only": False}),
-    ):
-        path.write_text(json.dumps(content))
-    # The server looks for mysqld.my in the directory of its argv[0].
-    server.write_text(script.replace(f"--argv0 {name}", f"--argv0 {server}").replace(plugins, str(ours)))
-    server.chmod(0o755)
-    return Server(replace(binaries, server=server), directory, server_id=71, options={"binlog-encryption": "ON"})
 
 
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
