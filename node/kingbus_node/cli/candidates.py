@@ -11,7 +11,7 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import fill_options
+from kingbus_node.cli.fill_options import fill_options, gtid_position_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome, print_result, printable
@@ -50,6 +50,7 @@ def candidates() -> None:
 @directory_option
 @defaults_file_option
 @account_options
+@gtid_position_option
 @fill_options
 @_dry_run_option
 @output_option

@@ -25,6 +25,11 @@ connections_option: Final = click.option(
     callback=lambda _context, _option, value: value or 0,
     help=f"How many connections read or insert a dump's rows at once. By default, {DEFAULT_CONNECTIONS}.",
 )
+gtid_position_option: Final = click.option(
+    "--gtid-position",
+    metavar="GTIDS",
+    help="For a server that was started on a copy from mariadb-backup: the GTID position that the backup recorded.",
+)
 _OPTIONS: Final = (
     click.option("--from", "donor", type=ServerAddress(),
                  help="Copy this server, the source or a replica, instead of loading a backup."),
@@ -50,11 +55,15 @@ def fill_options(command: Callable[..., None]) -> Callable[..., None]:
 
     @functools.wraps(command)
     def wrapped(*arguments: object, **options: Any) -> None:  # noqa: ANN401
-        fill = FillOptions(**{item.name: options.pop(item.name) for item in fields(FillOptions)})
+        fill = FillOptions(
+            **{item.name: options.pop(item.name) for item in fields(FillOptions) if item.name in options}
+        )
         if fill.donor is None and fill.method != "auto":
             raise click.UsageError("--method needs --from")
         if fill.donor is not None and (fill.backup or fill.archive):
             raise click.UsageError("--backup and --archive choose a backup, so they exclude --from")
+        if fill.gtid_position is not None and fill.chooses_copy:
+            raise click.UsageError("--gtid-position keeps the server's data, so it excludes the choice of a copy")
         command(*arguments, fill=fill, **options)
 
     return all_of(*_OPTIONS)(wrapped)

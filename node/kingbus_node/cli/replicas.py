@@ -13,7 +13,7 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.api.replicas import Replica
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import fill_options
+from kingbus_node.cli.fill_options import fill_options, gtid_position_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
     FILE,
@@ -64,6 +64,7 @@ def replicas() -> None:
 @account_options
 @directory_option
 @defaults_file_option
+@gtid_position_option
 @fill_options
 @click.option("--dry-run", is_flag=True, help="Check everything and print the SQL, but change nothing.")
 @click.option("--only-check", is_flag=True, hidden=True)  # for `kubectl kingbus candidates add`, with --dry-run
@@ -85,6 +86,8 @@ def add(
     The data comes from the newest backup, or with --from from a running server. It includes the accounts, which
     replace the server's own. The copy is compared with its original, and a difference is a failure. The command ends
     when the server has caught up. After an interruption, run it again.
+
+    A server that was started on a volume snapshot or a physical backup keeps its data, and is compared with the source.
     """
     if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")

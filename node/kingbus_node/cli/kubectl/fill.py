@@ -57,7 +57,7 @@ class _Fill:
         account, fill, dry_run = request.account, request.fill, dry_run or request.only_checks
         if self._is_running and dry_run:  # that Job has passed the checks, and has locked the server
             return True
-        if not (self._is_running or fill.donor or self._has_archive):
+        if not (self._is_running or fill.donor or request.keeps_data or self._has_archive):
             raise OperationError("the cluster has no archive, and so no backups", Reason.BACKUP)
         options = {one.name: getattr(fill, one.name) or None for one in fields(fill)}
         options |= {"user": account.user, "node_ca": account.ca or None}

@@ -50,12 +50,6 @@ def check_donor(
         refuse_unless_source(name, identity, earlier)
         anchor = read_anchor(donor.login, name, read_binlog_end(donor), earlier)
         return gtids, _await_anchor(donor, cluster, anchor)
-    if beyond := cluster.errant_gtids(donor, gtids):
-        raise OperationError(
-            f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
-            "cluster. Use another server, or if this is the source, wait until the cluster has caught up",
-            Reason.POSITION,
-        )
     if cluster.executed and not gtids:
         raise OperationError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
     is_source = identity.name == cluster.source_identity.name
@@ -66,14 +60,28 @@ def check_donor(
             f"{cluster.source}",
             Reason.POSITION,
         )
+    check_gtids(donor, cluster, gtids)
+    return gtids, None
+
+
+def check_gtids(server: DbaSession, cluster: ClusterView, gtids: ExecutedSet) -> History:
+    """Raise OperationError unless a server's `gtids` are the cluster's, and the nodes have all that follow them."""
+    name = server.address
+    if beyond := cluster.errant_gtids(server, gtids):
+        raise OperationError(
+            f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
+            "cluster. Use another server, or if this is the source, wait until the cluster has caught up",
+            Reason.POSITION,
+        )
     if not cluster.can_continue(gtids):
         raise OperationError(
             f"{name} is so far behind that the cluster has purged the binlogs that it lacks. Use another server",
             Reason.POSITION,
         )
-    if check_history(cluster.binlogs.read_from_gtid, cluster.state, donor.login, name) is History.UNPROVEN and gtids:
-        donor.observer.note(describe_unproven(name))
-    return gtids, None
+    history = check_history(cluster.binlogs.read_from_gtid, cluster.state, server.login, name)
+    if history is History.UNPROVEN and gtids:
+        server.observer.note(describe_unproven(name))
+    return history
 
 
 def _await_anchor(donor: DbaSession, cluster: ClusterView, anchor: Anchor) -> FilePosition:

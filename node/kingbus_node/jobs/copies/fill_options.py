@@ -23,3 +23,8 @@ class FillOptions:
     nodes: Sequence[Address] = ()
     accept_differences: bool = False
     connections: int = 0  # for a dump; 0 for the default
+    gtid_position: str | None = None  # of the data that a MariaDB server already has
+
+    @property
+    def chooses_copy(self) -> bool:
+        return bool(self.donor or self.backup or self.archive) or self.method != "auto"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
@@ -23,7 +24,9 @@ from kingbus_node.dbserver.dba.settings import (
 )
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events, set_status
-from kingbus_node.dbserver.markers import read_marks
+from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.attach import (
@@ -43,17 +46,19 @@ from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
 from kingbus_node.jobs.copies.logins import source_login
-from kingbus_node.jobs.copies.marking import describe_mark
+from kingbus_node.jobs.copies.marking import describe_mark, remove_marks
 from kingbus_node.jobs.copies.own_accounts import put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import install_again
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.jobs.copies.proof import compare_with_donor
 from kingbus_node.jobs.copies.replica_plan import ReplicaPlan, plan_replica
-from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof
+from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof, summarize
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
+
+_SOURCE_SEMI_SYNC: Final = frozenset({"rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"})
 
 
 class NewReplica:
@@ -72,7 +77,7 @@ class NewReplica:
             plan_replica(self._context, self._session, self._cluster, self._options, Command.ADD, stack, is_early=True)
 
     def add(self, account: ReplicationAccount) -> FillReport | None:
-        """Fill an empty server, and let it catch up. Return None if it already was a replica."""
+        """Fill a server if it is empty, and let it catch up. Return None if it already was a replica."""
         session, cluster = self._session, self._cluster
         session.lock()
         check_account(session, cluster, account)
@@ -90,7 +95,11 @@ class NewReplica:
         with self._final_accounts():
             attach(session, cluster, account, self._start_position(plan))
             self.lag = catch_up(session, cluster)
-            self.compare_clone()
+            if plan.record.keeps_data:
+                self._observer.step(f"Compare {session.address} with {cluster.source}")
+                session.after_changes(self._compare_kept_data)
+            else:
+                self.compare_clone()
             report = FillReport.read(session)
             self._observer.step("Delete the journal")
             run_while_read_only(session, *journal.delete(session))
@@ -134,6 +143,22 @@ class NewReplica:
             compare_with_donor(session, self._source_login, self._cluster.source, report, accept_differences=accepts)
             self.lag = catch_up(session, self._cluster)  # a failed comparison must not hide an error there
 
+    def _compare_kept_data(self) -> None:
+        """Compare a physical copy with the source. Each run does, since the user may have repaired a difference."""
+        session, source, accepts = self._session, self._cluster.source, self._options.accept_differences
+        report = FillReport(Proof.CLONED, str(source))
+        try:
+            compare_with_donor(session, self._source_login, source, report, accept_differences=accepts)
+        except CopyDiffersError as error:
+            raise OperationError(
+                f"{session.address} differs from {source}: {summarize(error.differences)}. Start it on another copy, "
+                "or repair it, and run this again. With --accept-differences, it is no candidate and no donor",
+                Reason.DIFFERS,
+            ) from error
+        if report.proof is Proof.EQUAL:
+            remove_marks(session, *Mark)
+        self.lag = catch_up(session, self._cluster)
+
     def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
         session = self._session
         end_earlier_load(session, session.tick)
@@ -142,6 +167,9 @@ class NewReplica:
             before_changes()
             if plan.record.phase is Phase.LOADING:
                 self._prepare(plan)
+            elif plan.record.keeps_data and plan.record.phase is Phase.LOADED:
+                self._prepare(plan)
+                self._keep_data(plan)
             else:
                 self._observer.step(f"Continue with the copy that {session.address} already has")
             if plan.clones:
@@ -196,6 +224,19 @@ class NewReplica:
         else:  # `before_changes` may have changed it
             record.server_id = session.variables()["server_id"]
         change_settings(session, record, {})
+
+    def _keep_data(self, plan: ReplicaPlan) -> None:
+        """Give a physical copy its position, and deal with the settings that have come with its files."""
+        session, dialect = self._session, self._session.dialect
+        self._observer.step(f"Keep the data of {session.address}, which is at {plan.position}")
+        if dialect.has_separate_position:
+            session.run(f"SET GLOBAL {dialect.position_variable} = '{plan.position}'")
+        for name in sorted(_SOURCE_SEMI_SYNC & read_persisted(session).keys()):
+            session.run(f"RESET PERSIST IF EXISTS {name}")  # after a restart, its applier would wait for a replica
+        if Access.of(dialect, session.variables()).is_fenced:
+            self._observer.note(
+                f"{session.address} is fenced. Unless it is to be a candidate, {dialect.how_to_unfence}."
+            )
 
     def _clone(self, plan: ReplicaPlan) -> ReplicaPlan:
         """Clone the donor. Return the plan for what is left, which has a dump if the clone has failed."""

@@ -15,7 +15,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, configured_filters
-from kingbus_node.dbserver.dba.databases import is_empty, list_databases
+from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.privileges import Job
@@ -23,12 +23,11 @@ from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import check_fixed_settings
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables
-from kingbus_node.dbserver.markers import replace_command
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.backups import choose_backup, unusable
 from kingbus_node.jobs.copies.clone import clone_obstacle
 from kingbus_node.jobs.copies.cluster import ClusterView
-from kingbus_node.jobs.copies.donor import StreamedDump, check_donor
+from kingbus_node.jobs.copies.donor import StreamedDump, check_donor, check_gtids
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, preferred_dump
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import open_backups
@@ -36,6 +35,11 @@ from kingbus_node.jobs.copies.journal import Command, restart_mark, unfinished_c
 from kingbus_node.jobs.copies.load import find_client
 from kingbus_node.jobs.copies.logins import source_login
 from kingbus_node.jobs.copies.own_parts import OwnParts
+from kingbus_node.jobs.copies.physical_copy import (
+    ReplicaJournal,
+    check_physical_copy,
+    not_empty_error,
+)
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -51,7 +55,7 @@ _FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_B
 class ReplicaPlan:
     """The way to fill one server. With neither `dump` nor `clones`, it already has its copy."""
 
-    record: FillJournal  # with which this run begins
+    record: ReplicaJournal  # with which this run begins
     position: ExecutedSet  # the least that the copy has
     dump: SqlDump | StreamedDump | None = None
     donor: DbaSession | None = None
@@ -77,10 +81,15 @@ def plan_replica(
     """
     variables, record = session.variables(), _read_record(session, command)
     is_new = record is None and command is Command.ADD and not is_early
-    _check_server(session, variables, cluster, command, is_new=is_new)
+    keeps_data = (is_new if record is None else record.keeps_data) and not is_empty(session)
+    _check_server(session, variables, cluster, command, is_new=is_new and not keeps_data)
+    if keeps_data:
+        return _plan_physical_copy(session, cluster, options, record)
+    if options.gtid_position is not None:
+        raise OperationError(f"{session.address} has no data of its own. Leave out --gtid-position", Reason.POSITION)
     if record is None and command is Command.ADD:
         refuse_taken_uuid(session, variables, cluster)
-    if record is not None and _can_continue(session, cluster, options, record):
+    if record is not None and not record.keeps_data and _can_continue(session, cluster, options, record):
         position, at = read_position(session), resume_position(session, ReplicaChannel(session, default=True), record)
         check_replica_time_zone(session, cluster, position, at)
         return ReplicaPlan(record, position)
@@ -88,8 +97,8 @@ def plan_replica(
     server_id = choose_server_id(session, variables, cluster) if is_new else variables["server_id"]
     settings = {} if record is None else record.settings
 
-    def next_record(name: str) -> FillJournal:
-        return FillJournal(Phase.LOADING, name, server_id, settings, command=command)
+    def next_record(name: str) -> ReplicaJournal:
+        return ReplicaJournal(Phase.LOADING, name, server_id, settings, command=command)
 
     if options.donor is None:
         catalog = open_backups(context, cluster, options)
@@ -119,6 +128,31 @@ def plan_replica(
     return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
 
 
+def _plan_physical_copy(
+    session: DbaSession, cluster: ClusterView, options: FillOptions, record: ReplicaJournal | None
+) -> ReplicaPlan:
+    """Return the plan for a server whose data the user has put there."""
+    if cluster.by_position:
+        raise not_empty_error(session, cluster, "but only a copy of a source with GTIDs can be attached")
+    if options.chooses_copy:
+        remedy = "To attach it with that data, leave out --from, --backup, --archive and --method"
+        raise not_empty_error(session, cluster, f"so nothing is copied into it. {remedy}")
+    if record is not None and record.phase is Phase.REPLAYING:
+        position = read_position(session)
+        check_gtids(session, cluster, position)
+    else:
+        variables = session.variables()
+        if cluster.was_source(read_identity(session)):
+            name = session.dialect.identity_variable
+            raise not_empty_error(session, cluster, f"and a former source's {name}. If it is a copy, give it another")
+        refuse_taken_uuid(session, variables, cluster)
+        position = check_physical_copy(session, cluster, options.gtid_position)
+        server_id = choose_server_id(session, variables, cluster)
+        record = ReplicaJournal(Phase.LOADED, server_id=server_id, keeps_data=True, command=Command.ADD)
+    check_replica_time_zone(session, cluster, position, None)
+    return ReplicaPlan(record, position)
+
+
 def _donor_job(options: FillOptions, cluster: ClusterView, command: Command) -> Job:
     """Return the work that the donor's account must be able to do, as far as it is known before the login."""
     if options.method == "dump" or cluster.by_position:
@@ -129,22 +163,22 @@ def _donor_job(options: FillOptions, cluster: ClusterView, command: Command) -> 
     return job | Job.FILL if command is Command.REBUILD else job
 
 
-def _read_record(session: DbaSession, command: Command) -> FillJournal | None:
+def _read_record(session: DbaSession, command: Command) -> ReplicaJournal | None:
     """Return the record of the command's earlier run. A rebuild discards the work of any other command."""
     if command is Command.REBUILD and unfinished_command(session) is not command:
         return None
-    record = FillJournal.read(session, command)
+    record = ReplicaJournal.read(session, command)
     if record is None and restart_mark(session):
         # A clone has deleted the journal. The GTIDs were deleted before it began, so any that exist are the copy's.
         phase = Phase.LOADED if read_position(session) else Phase.LOADING
-        return FillJournal(phase, server_id=str(read_identity(session).server_id), command=command)
+        return ReplicaJournal(phase, server_id=str(read_identity(session).server_id), command=command)
     return record
 
 
 def _check_server(
     session: DbaSession, variables: Variables, cluster: ClusterView, command: Command, *, is_new: bool
 ) -> None:
-    """Refuse a server that must not be filled, or could not replicate. Only one that `is_new` must be empty."""
+    """Refuse a server that must not be filled, or could not replicate. One that `is_new` must have no channel."""
     name = session.address
     if session.dialect.flavor is not cluster.flavor:
         raise OperationError(f"{name} runs {session.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
@@ -155,13 +189,6 @@ def _check_server(
     if command is Command.REBUILD:
         allowed |= Use.SOURCE  # a former source may not have noticed that its readers are gone
     refuse_if_in_use(session, variables, [cluster.source], allowed)
-    if is_new and not is_empty(session):
-        advice = f". To make it a candidate and delete that data, run {replace_command(name)}"
-        raise OperationError(
-            f"{name} has data, in {', '.join(list_databases(session)[:3])}. Use an empty server, or for a former "
-            f"source, `kingbus source rejoin`{advice if cluster.has_failover else ''}",
-            Reason.NOT_EMPTY,
-        )
     check_fixed_settings(session, variables, stored_variables(cluster.state.metadata), cluster.state.timestamp)
     if filters := configured_filters(session, variables):
         raise OperationError(

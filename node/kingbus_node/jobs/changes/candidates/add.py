@@ -25,6 +25,7 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError, read_channels
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.dbserver.markers import PROVISION_LOCK, replace_command
 from kingbus_node.jobs.changes.candidates.replacement import Replacement, has_cluster_history
@@ -38,6 +39,7 @@ from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import find_account
 from kingbus_node.jobs.copies.journal import Command, unfinished_command
 from kingbus_node.jobs.copies.logins import log_in, read_logins
+from kingbus_node.jobs.copies.physical_copy import is_being_attached
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome, RejoinRequest, refuse_if_unjoinable, rejoin_server
@@ -78,6 +80,7 @@ class CandidateFill:
     account: ReplicationAccount
     logins: Sequence[Login]
     only_checks: bool = False
+    keeps_data: bool = False  # so it needs no backup and no donor
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +101,7 @@ class _Contents(Enum):
     EMPTY = auto()
     HALF_FILLED = auto()  # its accounts and tables tell nothing yet
     DATA = auto()
+    PHYSICAL_COPY = auto()  # data that has yet to be attached and compared
     UNWANTED = auto()  # data that the user wants replaced
 
 
@@ -114,13 +118,17 @@ class _Addition:
         contents = self._inspect()
         if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
-        needs_fill = contents is not _Contents.DATA
+        needs_fill, keeps_data = contents is not _Contents.DATA, contents is _Contents.PHYSICAL_COPY
+        fill: FillOptions | None = None
         with self._replacing() if contents is _Contents.UNWANTED else contextlib.nullcontext() as replacement:
-            fill = self._check_copy_early() if needs_fill else None
+            if keeps_data:
+                fill = replace(self._request.fill, donor=None, backup=None, archive=None, method="auto")
+            elif needs_fill:
+                fill = self._check_copy_early()
             if replacement is not None:
                 replacement.confirm(self._context.confirm)
             if needs_fill and not self._context.dry_run:
-                if contents is not _Contents.HALF_FILLED:
+                if contents in (_Contents.EMPTY, _Contents.UNWANTED):
                     first = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)
                     self._files.reread()
                     if first.awaits_gtids or first.servers[1].has_work:
@@ -129,14 +137,14 @@ class _Addition:
             if replacement is not None:
                 replacement.empty()
         if fill is not None and not self._context.dry_run:
-            self._fill(fill, self._observer)
+            self._fill(fill, keeps_data=keeps_data)
         # Also after a fill, which has replaced the server's accounts with those of a copy.
         is_unfilled = needs_fill and self._context.dry_run
         result = self._prepare(lists_candidates=True, replaces_data=is_unfilled and self._request.replaces_data)
         if result.awaits_gtids or result.servers[1].option_lines:
             return _stopped(result)
         if is_unfilled:  # its script prepares the server only once
-            self._preview_fill(fill if replacement is None else None)
+            self._preview_fill(fill if replacement is None else None, keeps_data=keeps_data)
         # It names the nodes that the user must restart, and on every run those whose release cannot tell.
         awaits_user = self._deployment.apply()
         if self._find_listed(self._await_leader()) is None and awaits_user:
@@ -174,7 +182,7 @@ class _Addition:
         with self._session(Job.INSPECT, self._observer) as session:
             command = unfinished_command(session)
             if command is Command.ADD:
-                return _Contents.HALF_FILLED
+                return _Contents.PHYSICAL_COPY if is_being_attached(session) else _Contents.HALF_FILLED
             if command is not None:
                 raise OperationError(
                     f"`kingbus {command}` has not finished on {self._server}. Run that command again", Reason.UNFINISHED
@@ -183,6 +191,8 @@ class _Addition:
             if not channels and is_empty(session):
                 refuse_if_in_use(session, session.variables(), (), Use.FENCED)
                 return _Contents.EMPTY
+            if self._request.fill.gtid_position is not None and not replicates_from(session, cluster):
+                return _Contents.PHYSICAL_COPY
             if not channels and self._request.replaces_data:
                 return _Contents.UNWANTED
             if filtered := cluster.find_filtered(session):
@@ -191,16 +201,29 @@ class _Addition:
                 self._refuse_unpromotable(channels)
             if session.dialect.flavor is cluster.flavor:  # `prepare` refuses the other
                 self._refuse_unjoinable(session, cluster, channels)
+                if not self._request.replaces_data and self._is_physical_copy(session, cluster, channels):
+                    return _Contents.PHYSICAL_COPY
             if self._request.replaces_data:
                 self._observer.note(f"{self._server} is a replica, so it keeps its data.")
             return _Contents.DATA
 
+    def _is_physical_copy(self, session: DbaSession, cluster: ClusterView, channels: Sequence[ChannelStatus]) -> bool:
+        """Return whether only its GTIDs speak for a server's data: it is no running replica, and is not managed."""
+        return not (
+            cluster.by_position
+            or any(one.receiving or one.applying for one in channels)
+            or cluster.was_source(read_identity(session))
+            or any(one.server == str(self._server) for one in self._client.status().servers)
+            or cluster.errant_gtids(session, read_position(session))
+        )
+
     def _refuse_unjoinable(self, session: DbaSession, cluster: ClusterView, channels: Sequence[ChannelStatus]) -> None:
         """Refuse now what `_rejoin` would refuse after the server and the settings were changed."""
         if not channels and not has_cluster_history(session, cluster):
+            hint = ", or after mariadb-backup, give --gtid-position" if session.dialect.has_separate_position else ""
             raise OperationError(
                 f"{self._server} has data, in {', '.join(list_databases(session)[:3])}, but none of this cluster's "
-                "transactions. Nothing was changed. Check its address. To delete that data, run "
+                f"transactions. Nothing was changed. Check its address{hint}. To delete that data, run "
                 f"{replace_command(self._server)}",
                 Reason.NOT_EMPTY,
             )
@@ -285,20 +308,20 @@ class _Addition:
         with self._session(Job.FILL, Observer(dry_run=True)) as session:
             NewReplica(self._context, session, cluster, fill).check(account)
 
-    def _fill(self, fill: FillOptions, observer: Observer) -> None:
-        account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)
-        if self._context.delegate(CandidateFill(fill, account, self._logins)):
+    def _fill(self, fill: FillOptions, *, keeps_data: bool) -> None:
+        account, cluster, observer = self._find_account(), read_cluster(self._client, fill.nodes), self._observer
+        if self._context.delegate(CandidateFill(fill, account, self._logins, keeps_data=keeps_data)):
             return
         with self._session(Job.FILL, observer) as session:
             report = NewReplica(self._context, session, cluster, fill).add(account)
         for line in () if report is None or observer.dry_run else report.lines():
             observer.note(line)
 
-    def _preview_fill(self, fill: FillOptions | None) -> None:
+    def _preview_fill(self, fill: FillOptions | None, *, keeps_data: bool) -> None:
         if fill is None:
             self._observer.step(f"Fill {self._server}, as `kingbus replicas add` would once it is prepared")
         else:
-            self._fill(fill, self._observer)
+            self._fill(fill, keeps_data=keeps_data)
 
     # A server with data
 

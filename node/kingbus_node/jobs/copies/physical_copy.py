@@ -1,0 +1,101 @@
+"""Checks a server that the user has started on a copy of a server's files, such as a volume snapshot. ``replicas add``
+attaches it, and never deletes its data. Nothing here changes a server. Functions raise OperationError and ServerError.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.comparison.compare import compare, has_reached
+from kingbus_node.dbserver.dba.databases import is_empty, list_databases
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.facts.sessions import read_application_users
+from kingbus_node.dbserver.markers import replace_command
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.donor import check_gtids
+from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
+from kingbus_node.jobs.copies.fill import FillJournal
+from kingbus_node.jobs.copies.history import History
+from kingbus_node.jobs.copies.journal import Command
+from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
+from kingbus_node.jobs.copies.skipped import refuse_if_skipped
+
+
+@dataclass(slots=True)
+class ReplicaJournal(FillJournal):
+    """Earlier releases refuse a journal with `keeps_data`, and so do not delete that data either."""
+
+    keeps_data: bool = field(default=False, metadata={"sparse": True})
+
+
+def is_being_attached(session: DbaSession) -> bool:
+    """Return whether an unfinished ``replicas add`` has found data on the server, and that data is still there."""
+    record = ReplicaJournal.read(session, Command.ADD)
+    return record is not None and record.keeps_data and not is_empty(session)
+
+
+def not_empty_error(session: DbaSession, cluster: ClusterView, problem: str) -> OperationError:
+    name = session.address
+    advice = f". To make it a candidate and delete that data, run {replace_command(name)}"
+    return OperationError(
+        f"{name} has data, in {', '.join(list_databases(session)[:3])}, {problem}. Otherwise use an empty server, or "
+        f"for a former source, `kingbus source rejoin`{advice if cluster.has_failover else ''}",
+        Reason.NOT_EMPTY,
+    )
+
+
+def check_physical_copy(session: DbaSession, cluster: ClusterView, given: str | None) -> ExecutedSet:
+    """Return the GTIDs of the server's data, or refuse the server. `given` is the value of ``--gtid-position``."""
+    name, channels = session.address, read_channels(session)
+    position = read_data_position(session) if given is None else _given_position(session, given)
+    if not position or not compare(position, cluster.state).shares_history():
+        remedy = "After XtraBackup, set gtid_purged to"
+        if session.dialect.has_separate_position:
+            remedy = "After mariadb-backup, give --gtid-position"
+        problem = f"but none of this cluster's transactions. {remedy} the GTIDs in the backup's *_binlog_info file"
+        raise not_empty_error(session, cluster, problem)
+    if running := next((one for one in channels if one.receiving or one.applying), None):
+        stop = f"STOP {session.dialect.all_channels}"
+        raise OperationError(
+            f"{name} is a live replica of {running.address}. If it is only a copy of one, run {stop} on it",
+            Reason.IN_USE,
+        )
+    if users := read_application_users(session):
+        raise OperationError(
+            f"{name} is in use by {', '.join(users)}. Check the address, or disconnect those clients", Reason.IN_USE
+        )
+    # A copy has a new identity, and its channel has yet to connect. So only the channel's user tells.
+    if cluster.find_filtered(session) or any(one.user in cluster.filtered_users for one in channels):
+        raise OperationError(
+            f"{name} has the data of a filtered replica, so it lacks rows. Copy another server", Reason.FILTERED
+        )
+    check_copyable(session, name, by_position=False)
+    refuse_if_skipped(session, name, cluster.state)
+    is_proven = check_gtids(session, cluster, position) is History.PROVEN
+    own = (cluster.source, *cluster.nodes)
+    if any(one.name or one.delay or not (is_proven or one.address in own) for one in channels):
+        refuse_if_in_use(session, session.variables(), (), Use.FENCED)  # only its administrator may delete those
+    return position
+
+
+def _given_position(session: DbaSession, given: str) -> ExecutedSet:
+    if not session.dialect.has_separate_position:
+        raise OperationError("--gtid-position is for MariaDB. A copy of MySQL has its own GTIDs", Reason.POSITION)
+    try:
+        position = MariadbState.parse(given)
+    except BinlogError as error:
+        raise OperationError(f"--gtid-position: {error}", Reason.POSITION) from error
+    # Without binlogs, a copy of a source has only the gtid_slave_pos from that server's time as a replica.
+    own = read_data_position(session)
+    if not has_reached(position, own) or (read_gtids(session).executed and not has_reached(own, position)):
+        raise OperationError(
+            f"{session.address} is at {own}, and not at {position}. Check the address, or leave out --gtid-position",
+            Reason.POSITION,
+        )
+    return position
