@@ -61,6 +61,11 @@ class Clones:
         server.environment = {"MYSQLD_PARENT_PID": str(os.getpid())}
         return server.start()
 
+    def source(self) -> Server:
+        source = self.server()
+        source.sql("INSTALL PLUGIN clone SONAME 'mysql_clone.so'")
+        return source
+
     def back_up(self, source: Server) -> str:
         """Store a clone, and return its id. It may be refused, but not every time."""
         for _ in range(_ATTEMPTS):

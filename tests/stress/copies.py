@@ -235,7 +235,7 @@ class CloneCopies(Copies):
         self._without = without
         self._options = ["--method=clone", f"--release={release}", *(f"--without={trait}" for trait in without)]
         self._clones = clones = Clones(pool, store, release, seed)
-        self._source, self._copy, self._dba = clones.server(), clones.server(), clones.dba
+        self._source, self._copy, self._dba = clones.source(), clones.server(), clones.dba
         for server in (self._source, self._copy):
             install_named_zone(server)
         self._node = pool.node(self._source, {"archive": clones.archive})

@@ -208,7 +208,7 @@ class CloneRestores(Restores):
     def __init__(self, pool: Pool, store: ObjectStore, release: str, seed: int) -> None:
         self._pool, self._rng = pool, random.Random(seed)
         self._clones = clones = Clones(pool, store, release, seed)
-        self._archive, self._commands, self._source = clones.archive, clones.commands, clones.server()
+        self._archive, self._commands, self._source = clones.archive, clones.commands, clones.source()
         self._history = History(self._source, random.Random(self._rng.random()))
 
     def run(self, rounds: int, report: Report) -> None:

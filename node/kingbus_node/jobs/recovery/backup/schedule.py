@@ -13,6 +13,7 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, list_backups
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.jobs.recovery.backup.create import BackupRequest
 from kingbus_node.store.state import LogState
 from kingbus_node.util.waiting import polling
 
@@ -20,8 +21,9 @@ _ELECTION_WAIT: Final = 60.0
 _EARLY: Final = 0.05  # of a period. Without it, a nightly job would find last week's dump a few seconds too young
 
 
-def recent_backup(catalog: ArchiveCatalog, kind: BackupKind, period: float) -> Backup | None:
-    """Return the newest usable backup of a kind from the last `period` seconds. Raises StoreError and OSError."""
+def recent_backup(catalog: ArchiveCatalog, request: BackupRequest, period: float) -> Backup | None:
+    """Return the newest usable backup of the requested kind from the last `period` seconds. Raises StoreError."""
+    kind = BackupKind.CLONE if request.clone else BackupKind.DUMP if request.command is None else BackupKind.COMMAND
     oldest = new_backup_id(max(0.0, time.time() - period * (1 - _EARLY)))
     ids = [key for key in BackupStore(catalog.bucket, catalog.keys).ids() if key > oldest]
     usable = (item.backup for item in reversed(list_backups(catalog, ids=ids)) if item.state is BackupState.USABLE)

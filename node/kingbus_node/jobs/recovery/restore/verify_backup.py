@@ -16,6 +16,7 @@ from kingbus_node.archive.verification_records import VerificationOutcome, Verif
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.grant_tables import activate_accounts
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
@@ -24,6 +25,7 @@ from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.provider_objects import is_provider_account
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.clone import CloneFailedError
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.logins import log_in
 from kingbus_node.jobs.copies.own_accounts import LOCAL_HOSTS, put_back_accounts
@@ -51,6 +53,7 @@ class VerifyRequest:
     connections: int = 0
     listen: Address | None = None
     cache_dir: Path | None = None
+    source_defaults_file: Path | None = None
 
 
 @dataclass(slots=True)
@@ -68,7 +71,8 @@ def verify_backup(
     OperationError, ConfigError, StoreError and OSError.
     """
     free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
-    config, login, observer = context.archive_config, context.login, context.observer
+    config, observer = context.archive_config, context.observer
+    logins = [context.login, *map(Login.read, filter(None, [request.source_defaults_file]))]
     with workspace("verify", request.cache_dir, request.server, request.listen) as directory:
         catalog = context.open_archive()
         listed = await_backups(catalog, upload_wait(config.archive), observer.check_interrupt, request.backup)
@@ -76,12 +80,12 @@ def verify_backup(
         chain = choose_chain(catalog, listed, request.backup, open_restore)
         with (
             contextlib.closing(chain.restore),
-            contextlib.closing(log_in([login], request.server, observer, "--defaults-file", Job.FILL)) as session,
+            contextlib.closing(log_in(logins, request.server, observer, "--defaults-file", Job.FILL)) as session,
         ):
             for item in listed:
                 if request.backup is None and item.id > chain.last.id and item.problem:
                     observer.note(f"Warning: the newer backup {item.id} is left out: {item.problem}.")
-            verifier = _Verifier(chain, session, context.cluster.managed_servers(), request.connections)
+            verifier = _Verifier(chain, session, context.cluster.managed_servers(), logins[-1], request.connections)
             show_plan(chain, verifier.plan)
             return None if context.dry_run else verifier.run(config.serve, request.listen, directory)
 
@@ -90,7 +94,12 @@ class _Verifier:
     """The verification of one chain on one server. Methods raise OperationError, ServerError, StoreError, OSError."""
 
     def __init__(
-        self, chain: BackupChain, session: DbaSession, managed: Collection[Address], connections: int = 0
+        self,
+        chain: BackupChain,
+        session: DbaSession,
+        managed: Collection[Address],
+        source_login: Login,
+        connections: int,
     ) -> None:
         """Check the server as a restore does. `managed`: the cluster's own servers."""
         self._chain, self._session = chain, session
@@ -100,7 +109,9 @@ class _Verifier:
         self._is_loaded = False
         self._tables_read = 0  # without a comparison
         self.plan = self._into.plan(
-            RestoreRequest(chain.first.id, managed=managed, spare=True, connections=connections)
+            RestoreRequest(
+                chain.first.id, managed=managed, spare=True, connections=connections, source_login=source_login
+            )
         )
 
     def run(self, serve: ServeSettings, listen: Address | None, directory: Path) -> VerificationResult:
@@ -113,7 +124,7 @@ class _Verifier:
             is_equal = self._report.proof is Proof.EQUAL
             outcome = VerificationOutcome.VERIFIED if is_equal else VerificationOutcome.NOT_COMPARED
         except OperationError as error:
-            if error.reason is Reason.INTERRUPTED:
+            if error.reason is Reason.INTERRUPTED or isinstance(error, CloneFailedError):  # no fault of the backup
                 raise
             # Ctrl-C and the loss of the server make the client fail too.
             self._session.observer.check_interrupt()
