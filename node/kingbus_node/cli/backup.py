@@ -19,6 +19,7 @@ from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
     FILE,
+    Duration,
     ServerAddress,
     all_of,
     archive_option,
@@ -119,6 +120,12 @@ def _running(job: JobOptions) -> Iterator[JobContext]:
     metavar="COMMAND",
     help="Store the standard output of this bash command instead of a dump: a backup of --from by any tool.",
 )
+@click.option(
+    "--if-older-than",
+    "period",
+    type=Duration(),
+    help="Do nothing unless the newest usable backup of this method is about this old, such as 7d.",
+)
 @connections_option
 @defaults_file_option
 @node_file_option
@@ -132,6 +139,7 @@ def create(
     method: str,
     max_rate: int,
     command: str | None,
+    period: float | None,
     connections: int,
     form: Format,
 ) -> None:
@@ -145,7 +153,7 @@ def create(
 
     With --from, no running cluster is needed.
     """
-    _create(job, _request(address, method, max_rate, command, connections), form)
+    _create(job, _request(address, method, max_rate, command, connections), form, period)
 
 
 def _request(
@@ -164,7 +172,15 @@ def _request(
     return BackupRequest(address, command, connections, method == "clone", max_rate)
 
 
-def _create(job: JobOptions, request: BackupRequest, form: Format) -> None:
+def _create(job: JobOptions, request: BackupRequest, form: Format, period: float | None = None) -> None:
+    if period is not None:
+        with _running(job) as context:
+            from kingbus_node.jobs.recovery.backup.schedule import recent_backup
+
+            recent = recent_backup(context.open_archive(), request, period)
+        if recent is not None:
+            print_result(_manifest(recent), form, f"No {recent.kind} backup is due: {recent.id} is recent enough.")
+            return
     with (
         _running(job) as context,
         waiting(f"Backing up {request.server or 'a server'}") as update,
@@ -248,6 +264,8 @@ def _verified(item: ListedBackup) -> str:
         return "-"
     latest = item.verifications[-1]
     remarks = [] if latest.outcome is VerificationOutcome.VERIFIED else [latest.outcome.value.replace("_", " ")]
+    if latest.outcome is VerificationOutcome.NOT_COMPARED and latest.tables_read:
+        remarks.insert(0, "read")
     if latest.backup != item.id:
         remarks.append("as target")
     return utc(latest.finished) + (f" ({', '.join(remarks)})" if remarks else "")
@@ -267,6 +285,12 @@ def _verified(item: ListedBackup) -> str:
 @node_file_option
 @defaults_file_option
 @click.option(
+    "--source-defaults-file",
+    metavar="FILE",
+    type=FILE,
+    help="An option file with a login that the backup has, if that differs from --defaults-file. A clone needs it.",
+)
+@click.option(
     "--listen",
     type=ServerAddress(),
     help="The address to serve the binlogs on. By default, a free port that the server can reach.",
@@ -280,6 +304,7 @@ def verify(
     server: Address,
     backup_id: str | None,
     connections: int,
+    source_defaults_file: Path | None,
     listen: Address | None,
     cache_dir: Path | None,
     form: Format,
@@ -289,12 +314,14 @@ def verify(
     It loads the backup before the newest, replays the binlogs to the newest one's position, and compares the server
     with that one's fingerprints. With one backup, it verifies that one. It exits with 1 if anything differs or fails.
 
+    A clone has no fingerprints. If no dump follows it, the command restores it and reads every table.
+
     The result is recorded in the archive, for `kingbus backup list`, status and the metrics.
     """
     with needs_node_extra():
         from kingbus_node.cli.backup_verify import print_plan, print_verification
         from kingbus_node.jobs.recovery.restore.verify_backup import VerifyRequest, verify_backup
-    request = VerifyRequest(server, backup_id, connections, listen, cache_dir)
+    request = VerifyRequest(server, backup_id, connections, listen, cache_dir, source_defaults_file)
     with job.running(again=_AGAIN, script=False) as context:
         result = verify_backup(context, request, partial(print_plan, server, form, dry_run=job.dry_run))
     if result is not None:
@@ -385,17 +412,29 @@ def _describe_expiry(expiry: Expiry, verb: str) -> str:
 @defaults_file_option
 @_from_option
 @_method_options
+@click.option(
+    "--dump-every", type=Duration(), help="After a clone, also take a dump if the newest is this old, such as 7d."
+)
 @connections_option
 @_prune_options
 @with_job
 def scheduled(
-    job: JobOptions, address: Address | None, method: str, max_rate: int, connections: int, keep: int, binlogs: bool
+    job: JobOptions,
+    address: Address | None,
+    method: str,
+    max_rate: int,
+    dump_every: float | None,
+    connections: int,
+    keep: int,
+    binlogs: bool,
 ) -> None:
     """Run `create` and then `prune`, if this host's node is the leader.
 
     kingbus-backup.timer runs it on all hosts at the same moment, so the cluster gets one backup.
     """
-    request = _request(address, method, max_rate, None, connections)
+    if dump_every is not None and method != "clone":
+        raise click.UsageError("--dump-every needs --method clone")
+    request = _request(address, method, max_rate, None, connections if dump_every is None else 0)
     with _running(job):
         from kingbus_node.config.loader import load
         from kingbus_node.jobs.recovery.backup.schedule import find_archive, find_leader, own_client
@@ -408,4 +447,9 @@ def scheduled(
             return
         job = replace(job, client=client, archive=find_archive(client))
     _create(job, request, "table")
-    _prune(replace(job, client=own_client(config)), keep, "table", binlogs=binlogs)  # the token may be new by now
+    try:  # each step has its own client, because the token may be new by then
+        if dump_every is not None:
+            dump = _request(address, "dump", 0, None, connections)
+            _create(replace(job, client=own_client(config)), dump, "table", dump_every)
+    finally:  # or a dump that fails every night would let the clones pile up
+        _prune(replace(job, client=own_client(config)), keep, "table", binlogs=binlogs)
