@@ -93,10 +93,10 @@ def init_command() -> bytes:
 
 
 def check_init(command: bytes) -> None:
-    """Refuse a recipient with other versions than those of a recording."""
+    """Refuse a recipient that cannot read a recording. One with a later protocol, as in 9.7, adopts the donor's."""
     fields = FieldReader(command[1:], "the clone's INIT")
-    _expect("protocol version", fields.integer(4), _PROTOCOL)
-    fields.integer(4)
+    _expect("protocol version", min(fields.integer(4), _PROTOCOL), _PROTOCOL)
+    fields.integer(4)  # the DDL timeout
     _check_locator(fields.rest())
 
 

@@ -13,6 +13,7 @@ from kingbus_node.dbserver.client.framing import Buffers
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import Disconnected, ServerError
+from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.donor_profile import DonorProfile
@@ -41,6 +42,7 @@ class _Link:
         with contextlib.closing(login.connect(address)) as connection:
             connection.query(f"SET SESSION net_write_timeout = {2 * MAX_STALL + 1:.0f}, wait_timeout = {_SILENCE}")
             self.id = int(connection.required_value("SELECT CONNECTION_ID()"))
+            self.identity = read_identity(connection)
             connection.execute(clone.COM_CLONE)
             self._socket = connection.detach_socket()
         self._socket.settimeout(_SILENCE)
@@ -100,7 +102,9 @@ class CloneRecorder:
             raise OperationError(f"the clone of {self._address} was stopped, because {self._problem}")
 
     @contextlib.contextmanager
-    def recording(self, profile: DonorProfile, *, encrypted: bool) -> Iterator[Iterator[bytes | memoryview]]:
+    def recording(
+        self, identity: ServerIdentity, profile: DonorProfile, *, encrypted: bool
+    ) -> Iterator[Iterator[bytes | memoryview]]:
         """Yield the parts. `encrypted`: the server was found to have encrypted data, which may be stored. Raises
         OperationError and ServerError.
         """
@@ -108,6 +112,8 @@ class CloneRecorder:
             contextlib.closing(self._login.connect(self._address)) as server,
             contextlib.closing(_Link(self._login, self._address)) as link,
         ):
+            if not identity == link.identity == read_identity(server):  # KILL must not hit another server's session
+                raise OperationError(f"{self._address} leads to several servers. Name one of them with --from")
 
             def parts() -> Iterator[bytes | memoryview]:
                 offer = link.ask(clone.init_command())

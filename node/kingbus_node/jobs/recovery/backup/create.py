@@ -320,7 +320,7 @@ def _clone(
 
     with connect() as server:
         identity, profile, before = read_identity(server), read_profile(server), read_data_position(server)
-    with recorder.recording(profile, encrypted=encrypted) as parts:
+    with recorder.recording(identity, profile, encrypted=encrypted) as parts:
         yield _Running(parts, before, after)
 
 
