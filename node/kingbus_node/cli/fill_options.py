@@ -34,8 +34,12 @@ _OPTIONS: Final = (
     click.option("--from", "donor", type=ServerAddress(),
                  help="Copy this server, the source or a replica, instead of loading a backup."),
     click.option("--method", type=click.Choice(["auto", "clone", "dump"]), default="auto", show_default=True,
-                 help="How to copy --from. `auto` clones where the servers allow it, which restarts the new one."),
+                 help="The kind of backup, or how to copy --from. `auto` takes the newest backup of either kind, and "
+                      "clones --from where the servers allow it. A clone restarts the new server."),
     click.option("--backup", metavar="ID", help="The backup to load. By default, the newest that fits."),
+    click.option("--listen", type=ServerAddress(),
+                 help="The address from which the server fetches a clone backup. By default, a free port of this "
+                      "machine."),
     click.option("--config", metavar="FILE", type=FILE,
                  help="A node's configuration file, or its `archive` section, for backups in an object store. "
                       "By default, the settings in the cluster's directory."),
@@ -58,8 +62,8 @@ def fill_options(command: Callable[..., None]) -> Callable[..., None]:
         fill = FillOptions(
             **{item.name: options.pop(item.name) for item in fields(FillOptions) if item.name in options}
         )
-        if fill.donor is None and fill.method != "auto":
-            raise click.UsageError("--method needs --from")
+        if fill.donor is not None and fill.listen is not None:
+            raise click.UsageError("--listen serves a backup, so it excludes --from")
         if fill.donor is not None and (fill.backup or fill.archive):
             raise click.UsageError("--backup and --archive choose a backup, so they exclude --from")
         if fill.gtid_position is not None and fill.chooses_copy:

@@ -126,6 +126,7 @@ def test_mariadb_backup_with_a_wrong_row_keeps_its_data_and_is_attached_after_a_
     shop.assert_replica(server)
 
 
+@pytest.mark.long
 def test_snapshot_is_compared_and_becomes_a_candidate(pool: Pool, tmp_path) -> None:
     source = pool.server("mysql-8.4", {"performance-schema": "ON"})
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a SERIAL)")

@@ -23,6 +23,7 @@ class FillOptions:
     nodes: Sequence[Address] = ()
     accept_differences: bool = False
     connections: int = 0  # for a dump; 0 for the default
+    listen: Address | None = None  # where the server fetches a clone backup from this command
     gtid_position: str | None = None  # of the data that a MariaDB server already has
 
     @property

@@ -54,7 +54,8 @@ def check_physical_copy(session: DbaSession, cluster: ClusterView, given: str | 
     """Return the GTIDs of the server's data, or refuse the server. `given` is the value of ``--gtid-position``."""
     name, channels = session.address, read_channels(session)
     position = read_data_position(session) if given is None else _given_position(session, given)
-    if not position or not compare(position, cluster.state).shares_history():
+    known = read_gtids(session) if given is None else position  # MariaDB's position may name only an errant GTID
+    if not position or not compare(known, cluster.state).shares_history():
         remedy = "After XtraBackup, set gtid_purged to"
         if session.dialect.has_separate_position:
             remedy = "After mariadb-backup, give --gtid-position"

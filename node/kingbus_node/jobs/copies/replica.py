@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final
 
+from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import has_reached
@@ -38,7 +39,7 @@ from kingbus_node.jobs.copies.attach import (
     replicates_from,
     stop_writes,
 )
-from kingbus_node.jobs.copies.clone import CloneFailedError, clone
+from kingbus_node.jobs.copies.clone import CloneFailedError, StoredClone, bounds_problem, clone, put_back, stored_report
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
@@ -47,8 +48,6 @@ from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
 from kingbus_node.jobs.copies.logins import source_login
 from kingbus_node.jobs.copies.marking import describe_mark, remove_marks
-from kingbus_node.jobs.copies.own_accounts import put_back_accounts
-from kingbus_node.jobs.copies.own_extensions import install_again
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.jobs.copies.proof import compare_with_donor
@@ -173,7 +172,7 @@ class NewReplica:
             else:
                 self._observer.step(f"Continue with the copy that {session.address} already has")
             if plan.clones:
-                plan = self._clone(plan)
+                plan = self._clone(plan, stack)
             if plan.record.phase is not Phase.REPLAYING:
                 self._load(plan)
         return plan
@@ -238,11 +237,14 @@ class NewReplica:
                 f"{session.address} is fenced. Unless it is to be a candidate, {dialect.how_to_unfence}."
             )
 
-    def _clone(self, plan: ReplicaPlan) -> ReplicaPlan:
-        """Clone the donor. Return the plan for what is left, which has a dump if the clone has failed."""
-        session, donor, record = self._session, plan.donor, plan.record
+    def _clone(self, plan: ReplicaPlan, stack: contextlib.ExitStack) -> ReplicaPlan:
+        """Clone the donor or the backup. Return the plan for what is left, which has a dump if the clone has failed."""
+        session, donor, record = self._session, plan.clones, plan.record
         assert donor is not None
-        self._observer.step(f"Clone {donor.address}, which is faster than a dump and keeps every bit")
+        if isinstance(donor, StoredClone):
+            self._observer.step(f"Clone backup {donor.name}. It replaces the accounts, and restarts {session.address}")
+        else:
+            self._observer.step(f"Clone {donor.address}, which is faster than a dump and keeps every bit")
         own = OwnParts.remember(session, record.command, [self._source_login.user])
         if own.accounts:
             self._observer.note(
@@ -252,14 +254,20 @@ class NewReplica:
         session.run(FillReport().statement())
         plan = replace(plan, own_persisted=journal.replaced_by_mark(session))
         try:
-            clone(donor, session, record.command)
+            clone(donor, session, record.command, self._options.listen)
         except CloneFailedError as error:
-            if self._options.method == "clone":
+            if self._options.method == "clone" or self._options.backup:
                 raise
+            if isinstance(donor, StoredClone):
+                return self._plan_dump_instead(plan, error, stack)
             donor.reconnect(donor.login)  # it may have been idle for too long
             dump = StreamedDump(donor, self._cluster, connections=self._options.connections)
             return replace(plan, dump=dump, why_not_clone=str(error))
-        if not session.after_changes(lambda: has_reached(read_position(session), plan.position), assumed=True):
+        if isinstance(donor, StoredClone):
+            if problem := session.after_changes(lambda: bounds_problem(donor.backup, session, self._cluster.state)):
+                raise OperationError(problem, Reason.LOAD)
+            change(session, self._cluster.gtid_settings(plan.position, None))  # if it could not persist them
+        elif not session.after_changes(lambda: has_reached(read_position(session), plan.position), assumed=True):
             raise OperationError(
                 f"{session.address} has restarted without the data of {donor.address}. See its error log, and check "
                 "that the address means the same server on its host",
@@ -267,6 +275,20 @@ class NewReplica:
             )
         record.phase, record.settings = Phase.LOADED, {}
         return replace(plan, own_parts=own)
+
+    def _plan_dump_instead(
+        self, plan: ReplicaPlan, failure: CloneFailedError, stack: contextlib.ExitStack
+    ) -> ReplicaPlan:
+        """Return a plan with the newest dump in the archive, or raise the clone's `failure` if none fits."""
+        options = replace(self._options, method="dump")
+        try:
+            other = plan_replica(self._context, self._session, self._cluster, options, plan.record.command, stack)
+        except OperationError as error:
+            if error.reason is Reason.INTERRUPTED:
+                raise
+            raise failure from error
+        self._observer.note(f"A clone is not possible: {failure}.")
+        return replace(other, own_persisted=plan.own_persisted)
 
     def _load(self, plan: ReplicaPlan) -> None:
         """Load the plan's dump, if it has one, and turn the copy into a replica's."""
@@ -325,12 +347,15 @@ class NewReplica:
 
     def _settle_clone(self, plan: ReplicaPlan) -> FillReport:
         """Give a clone back its own parts, unless an earlier run has cloned it, and return its report."""
-        session, own = self._session, plan.own_parts
-        report = FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
-        if own is not None:
-            report.kept_extensions = session.after_changes(lambda: install_again(session, own.extensions)) or []
-            kept = session.after_changes(lambda: put_back_accounts(session, own.accounts)) or []
-            report.kept_accounts = list(map(str, kept))
+        session = self._session
+        if is_backup_id(plan.record.backup):  # a comparison would read all of the source
+            report = stored_report(plan.record.backup)
+            report.remarks.append(
+                f"To compare them with the source's, run `kingbus replicas verify {session.address}`."
+            )
+        else:
+            report = FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
+        put_back(session, plan.own_parts, report)
         return report
 
     def _server_with_copy(self, plan: ReplicaPlan) -> DbaSession:

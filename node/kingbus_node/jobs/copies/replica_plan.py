@@ -7,10 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus_node.archive.backups import Backup
+from kingbus_node.archive.backups import Backup, BackupKind
+from kingbus_node.archive.bucket import NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.patient_bucket import outlasting_outages
-from kingbus_node.archive.usable_backups import BackupState, ListedBackup
+from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
@@ -25,13 +26,13 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.backups import choose_backup, unusable
-from kingbus_node.jobs.copies.clone import clone_obstacle
+from kingbus_node.jobs.copies.clone import StoredClone, bounds_problem, clone_obstacle
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump, check_donor, check_gtids
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, preferred_dump
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import open_backups
-from kingbus_node.jobs.copies.journal import Command, restart_mark, unfinished_command
+from kingbus_node.jobs.copies.journal import Command, restart_mark, restart_note, unfinished_command
 from kingbus_node.jobs.copies.load import find_client
 from kingbus_node.jobs.copies.logins import source_login
 from kingbus_node.jobs.copies.own_parts import OwnParts
@@ -59,7 +60,7 @@ class ReplicaPlan:
     position: ExecutedSet  # the least that the copy has
     dump: SqlDump | StreamedDump | None = None
     donor: DbaSession | None = None
-    clones: bool = False
+    clones: DbaSession | StoredClone | None = None
     why_not_clone: str = ""
     at: FilePosition | None = None  # the least position of a new copy, if GTIDs will not do
     own_parts: OwnParts | None = None  # those that a clone has just deleted
@@ -89,7 +90,7 @@ def plan_replica(
         raise OperationError(f"{session.address} has no data of its own. Leave out --gtid-position", Reason.POSITION)
     if record is None and command is Command.ADD:
         refuse_taken_uuid(session, variables, cluster)
-    if record is not None and not record.keeps_data and _can_continue(session, cluster, options, record):
+    if record is not None and not record.keeps_data and _can_continue(context, session, cluster, options, record):
         position, at = read_position(session), resume_position(session, ReplicaChannel(session, default=True), record)
         check_replica_time_zone(session, cluster, position, at)
         return ReplicaPlan(record, position)
@@ -102,12 +103,14 @@ def plan_replica(
 
     if options.donor is None:
         catalog = open_backups(context, cluster, options)
-        dump, backup = _choose_backup(catalog, session, cluster, options)
+        copy, backup = _choose_backup(catalog, session, cluster, options, command)
         stack.enter_context(outlasting_outages(catalog.bucket, session.tick))
-        find_client(session)
         at = FilePosition.match(backup.position)
-        check_replica_time_zone(session, cluster, backup.at_most, at)
-        return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=at)
+        check_replica_time_zone(session, cluster, backup.at_least, at)
+        if isinstance(copy, StoredClone):
+            return ReplicaPlan(next_record(copy.name), backup.at_least, clones=copy)
+        find_client(session)
+        return ReplicaPlan(next_record(copy.name), backup.at_most, copy, at=at)
     login = source_login(session, options)
     with first_login():
         donor = DbaSession(login, options.donor, session.observer, job=_donor_job(options, cluster, command))
@@ -119,7 +122,7 @@ def plan_replica(
     if options.method != "dump":
         obstacle = clone_obstacle(donor, session) if at is None else "the source has no GTIDs"
     if options.method != "dump" and not obstacle:
-        return ReplicaPlan(record, position, donor=donor, clones=True)
+        return ReplicaPlan(record, position, donor=donor, clones=donor)
     if options.method == "clone":
         raise OperationError(f"cannot clone {options.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
     find_client(session)
@@ -171,7 +174,7 @@ def _read_record(session: DbaSession, command: Command) -> ReplicaJournal | None
     if record is None and restart_mark(session):
         # A clone has deleted the journal. The GTIDs were deleted before it began, so any that exist are the copy's.
         phase = Phase.LOADED if read_position(session) else Phase.LOADING
-        return ReplicaJournal(phase, server_id=str(read_identity(session).server_id), command=command)
+        return ReplicaJournal(phase, restart_note(session), str(read_identity(session).server_id), command=command)
     return record
 
 
@@ -198,7 +201,9 @@ def _check_server(
         )
 
 
-def _can_continue(session: DbaSession, cluster: ClusterView, options: FillOptions, record: FillJournal) -> bool:
+def _can_continue(
+    context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions, record: FillJournal
+) -> bool:
     """Return whether the copy that an earlier run has made is whole, is the wanted one, and can still catch up."""
     wanted = options.backup or (options.donor and str(options.donor))
     at = resume_position(session, ReplicaChannel(session, default=True), record)
@@ -210,13 +215,25 @@ def _can_continue(session: DbaSession, cluster: ClusterView, options: FillOption
         and not (record.phase is Phase.REPLAYING and cluster.find_filtered(session))
         and cluster.can_continue(read_position(session), at)
         and not cluster.errant_gtids(session, read_position(session))
+        and not _is_wrong_clone(context, session, cluster, options)
     )
 
 
+def _is_wrong_clone(context: JobContext, session: DbaSession, cluster: ClusterView, options: FillOptions) -> bool:
+    """Return whether an earlier run has cloned a backup, and the copy fails the check that follows the restart."""
+    if not (backup_id := restart_note(session)):
+        return False
+    try:
+        backup = BackupSurvey(open_backups(context, cluster, options)).store.get(backup_id)
+    except NoObjectError:  # pruned meanwhile
+        return True
+    return bool(bounds_problem(backup, session, cluster.state))
+
+
 def _choose_backup(
-    catalog: ArchiveCatalog, session: DbaSession, cluster: ClusterView, options: FillOptions
-) -> tuple[SqlDump, Backup]:
-    state = cluster.state
+    catalog: ArchiveCatalog, session: DbaSession, cluster: ClusterView, options: FillOptions, command: Command
+) -> tuple[SqlDump | StoredClone, Backup]:
+    state, login = cluster.state, None if options.method == "dump" else source_login(session, options)
     archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
 
     def find_start(item: ListedBackup, backup: Backup) -> Backup:
@@ -232,8 +249,12 @@ def _choose_backup(
             problem = f"is from before the source turned GTIDs {'off' if anchor is None else 'on'}"
         elif anchor is not None and not cluster.has_anchor(anchor, session.tick):
             problem = f"is at {anchor.position}, which the cluster has purged, or does not have as it was then"
-        elif not cluster.can_continue(backup.at_most, None if anchor is None else anchor.position):
+        elif not cluster.can_continue(backup.at_least, None if anchor is None else anchor.position):
             problem = "is older than the cluster's oldest binlog"
+        elif options.method == "clone" and backup.kind is not BackupKind.CLONE:
+            problem = "is an SQL dump, not a clone"
+        elif backup.kind is BackupKind.CLONE and command is Command.REBUILD and not session.can_persist:
+            problem = f"is a clone, and {session.address} would restart without the persisted settings that fence it"
         if problem:
             raise OperationError(f"backup {item.id} {problem}", Reason.BACKUP)
         return backup
@@ -245,5 +266,5 @@ def _choose_backup(
     earlier = preferred_dump(session, accept_differences=options.accept_differences)
     if earlier and options.backup is None:
         with contextlib.suppress(OperationError):
-            return choose_backup(catalog, session, earlier, find_start, if_none)
-    return choose_backup(catalog, session, options.backup, find_start, if_none)
+            return choose_backup(catalog, session, earlier, find_start, if_none, clone_login=login)
+    return choose_backup(catalog, session, options.backup, find_start, if_none, clone_login=login)

@@ -294,7 +294,7 @@ class _Addition:
             except (OperationError, StoreError, OSError) as error:
                 if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
                     raise
-                fill = replace(fill, donor=read_cluster(self._client).source)
+                fill = replace(fill, donor=read_cluster(self._client).source, listen=None)
                 self._observer.note(f"No backup fits, so {self._server} gets a copy of {fill.donor}.")
             else:
                 return fill

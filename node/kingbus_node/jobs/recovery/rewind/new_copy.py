@@ -45,7 +45,7 @@ class NewCopy:
         if position is not None and file is not None:
             self._session.reconnect(Login.read(file))  # the copy has replaced the accounts
             self._session.lock()
-        # A clone is new, and has yet to be compared with its donor.
+        # A clone of a running server is new, and has yet to be compared with its donor.
         if position is not None and FillReport.read(self._session).proof is not Proof.CLONED:
             adopt_source_passwords(
                 self._session, self._session.login, self._cluster.source, self._server.check.accounts

@@ -1,0 +1,73 @@
+"""``kingbus replicas add`` from a clone backup."""
+
+from __future__ import annotations
+
+import json
+import os
+from unittest import mock
+
+import pytest
+from support.commands import KINGBUS, run
+from support.servers.adding_replicas import STOCK_MYSQL, Shop, address, reason_of, supervised
+from support.servers.fixtures import Pool
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.jobs.copies import replica
+
+
+class BackedUpShop(Shop):
+    """A source with a dump, and a newer clone."""
+
+    def __init__(self, pool: Pool) -> None:
+        super().__init__(pool, "mysql-8.4", options={"performance-schema": "ON"})
+        self.source.sql("INSTALL PLUGIN clone SONAME 'mysql_clone.so'")
+        self.archive()
+        self.dump = self.back_up()
+        command = ["backup", "create", "--method", "clone", "--from", address(self.source), "-o", "json"]
+        done = run(*KINGBUS, *command, "--config", self.config, "--defaults-file", self.login)
+        self.clone = json.loads(done.stdout)["id"]
+        self.source.sql("CALL shop.buy()")
+
+
+@pytest.fixture(scope="module")
+def shop(module_pool: Pool) -> BackedUpShop:
+    return BackedUpShop(module_pool)
+
+
+@pytest.fixture
+def server(shop: BackedUpShop, pool: Pool, monkeypatch) -> Server:
+    monkeypatch.setenv("MYSQLD_PARENT_PID", str(os.getpid()))
+    return pool.server(shop.release, STOCK_MYSQL)
+
+
+def logins_of_root(source: Server) -> int:
+    return source.value("SELECT TOTAL_CONNECTIONS FROM performance_schema.users WHERE USER = 'root'")
+
+
+def test_clone_backup_is_chosen_if_it_fits_and_is_kept_after_an_interruption(shop, server):
+    assert shop.clone in shop.add(server, "--dry-run").stdout
+    assert shop.dump in shop.add(server, "--dry-run", "--method", "dump").stdout
+    server.sql("SET GLOBAL character_set_server = latin1")
+    assert f"Load backup {shop.dump}" in shop.add(server, "--dry-run").stdout
+    assert reason_of(shop.try_add(server, "--method", "clone")) is Reason.BACKUP
+    server.sql("SET GLOBAL character_set_server = DEFAULT")
+
+    interrupt = OperationError("interrupted", Reason.INTERRUPTED)
+    with supervised(server), mock.patch.object(replica, "bounds_problem", side_effect=interrupt):
+        assert reason_of(shop.try_add(server)) is Reason.INTERRUPTED
+    assert "Continue with the copy" not in shop.add(server, "--dry-run", "--backup", shop.dump).stdout
+    before = logins_of_root(shop.source)
+    output = shop.add(server).output
+    assert logins_of_root(shop.source) == before + 2  # both are this test's
+    assert "Continue with the copy" in output
+    assert "kingbus replicas verify" in output
+    shop.assert_replica(server)
+
+
+@pytest.mark.long
+def test_dump_is_loaded_if_the_server_cannot_fetch_the_clone(shop, server):
+    server.sql("INSTALL PLUGIN clone SONAME 'mysql_clone.so'", "SET GLOBAL clone_ssl_cert = 'missing.pem'")
+    assert reason_of(shop.try_add(server, "--method", "clone")) is Reason.REPLICATION
+    assert f"with {shop.dump}: all are equal" in shop.add(server).stdout
+    shop.assert_replica(server)
