@@ -55,6 +55,7 @@ spec:
                 - --mysqlx=OFF
               env:
                 - {name: MYSQL_ALLOW_EMPTY_PASSWORD, value: "yes"}
+                - {name: MYSQLD_PARENT_PID, value: "1"}  # tells the server that it is restarted after a clone
               resources: {requests: {cpu: 250m, memory: 1Gi}}
               securityContext: *restricted
               volumeMounts:
@@ -73,7 +74,10 @@ spec:
                   # A container has no locale, and the client would choose latin1.
                   sql() { mysql --defaults-file=/tmp/my.cnf -h 127.0.0.1 -P 3306 --default-character-set=utf8mb4 "$@"; }
                   until sql -e 'DO 1' 2>/dev/null; do sleep 1; done
-                  kingbus backup verify --into=127.0.0.1:3306 --config=/etc/kingbus/config/kingbus.yaml --defaults-file=/tmp/my.cnf >&2
+                  # A clone restarts with only the source's accounts, so it needs the Secret orders-restore.
+                  source=/etc/kingbus/restore/my.cnf; test -f $source || source=/tmp/my.cnf
+                  kingbus backup verify --into=127.0.0.1:3306 --config=/etc/kingbus/config/kingbus.yaml --defaults-file=/tmp/my.cnf \
+                    --source-defaults-file=$source >&2
                   sql -e "$QUERY"  # on the data of the newest backup
               resources: {requests: {cpu: 100m, memory: 256Mi}}
               securityContext: *restricted
@@ -81,6 +85,7 @@ spec:
                 - {name: tools, mountPath: /tools, readOnly: true}
                 - {name: tmp, mountPath: /tmp}
                 - {name: config, mountPath: /etc/kingbus/config, readOnly: true}
+                - {name: restore, mountPath: /etc/kingbus/restore, readOnly: true}
                 - {name: archive, mountPath: /etc/kingbus/archive, readOnly: true}
                 - {name: archive-keys, mountPath: /etc/kingbus/archive-keys, readOnly: true}
                 - {name: archive-tls, mountPath: /etc/kingbus/archive-tls, readOnly: true}
@@ -89,6 +94,7 @@ spec:
             - {name: tmp, emptyDir: {}}
             - {name: data, emptyDir: {}}  # must hold the whole database
             - {name: config, configMap: {name: orders-config}}
+            - {name: restore, secret: {secretName: orders-restore, optional: true}}  # my.cnf with an administrator of the source
             - {name: archive, secret: {secretName: orders-archive, optional: true}}
             - {name: archive-keys, secret: {secretName: orders-archive-key, optional: true}}
             - name: archive-tls

@@ -899,11 +899,32 @@ class ArchiveTls(Model):
 class Backups(Model):
     """Scheduled backups of the database."""
 
+    RULES = (
+        Rule(
+            "!(has(self.dumpEvery) || has(self.maxRate)) || (has(self.method) && self.method == 'Clone')",
+            "archive.backups.dumpEvery and maxRate are for clones: set method: Clone, or remove them",
+            "method",
+        ),
+    )
+
     schedule: str = Field(
         max_length=200, pattern=SCHEDULE_PATTERN, description="A cron schedule in UTC, such as 0 3 * * * or @daily."
     )
     keep: int = Field(
         default=7, ge=1, le=10000, description="How many backups to keep. Older ones are deleted after each backup."
+    )
+    method: Literal["Dump", "Clone"] | None = Field(
+        default=None,
+        description="Dump (the default) or Clone. A clone is much faster, but restores only through Kingbus and only "
+        "into the same MySQL series, so set dumpEvery too.",
+    )
+    dump_every: Duration | None = Field(
+        default=None,
+        description="With method Clone, the job also takes a dump if the newest usable one is this old, such as 7d.",
+    )
+    max_rate: Size | None = Field(
+        default=None,
+        description="The most that a clone reads in a second, such as 100Mi. At least 1M. Default: no limit.",
     )
     prune_binlogs: bool | None = Field(
         default=None,

@@ -30,7 +30,7 @@ from kingbus_operator.build.statefulset import (
 
 OPTION_FILE: Final = "my.cnf"
 PRUNE_FAILED: Final = 90
-"""The exit code after a stored backup and a failed prune. It fails the job at once: a retry would dump again."""
+"""The exit code of a step after the stored backup. It fails the job at once: a retry would back up again."""
 _PRINT_LOGIN: Final = rf"""option() {{
   sed -n '1{{s/\r$//; s/[\\"]/\\&/g; s/.*/'$1'="&"/p;}}' {CONFIG_DIR}/backup/$2; echo
 }}
@@ -80,16 +80,22 @@ def _script(inputs: Inputs, backups: Backups) -> str:
     """Return the job's script. Its arguments are the server, and the number of backups to keep."""
     config = f"--config={CONFIG_DIR}/config/{FILE}"
     create = f"kingbus backup create {config} --defaults-file={CONFIG_DIR}/backup/{OPTION_FILE}"
+    functions = ""
     if backups.credentials_secret_ref.names_keys:
+        functions = _PRINT_LOGIN
         options = [f"ssl-{name}={value}" for name, value in source_tls(inputs).items()]
         if key_file := public_key_file(inputs, "backup"):
             options.append(f"server-public-key-path={key_file}")
-        create = f"{_PRINT_LOGIN}login {' '.join(options)} | kingbus backup create {config} --defaults-file=/dev/stdin"
-    if backups.connections is not None:
-        create += f" --connections={backups.connections}"
+        create = f"login {' '.join(options)} | kingbus backup create {config} --defaults-file=/dev/stdin"
+    rate = "" if backups.max_rate is None else f" --max-rate={backups.max_rate}"
+    dump = create if backups.connections is None else f"{create} --connections={backups.connections}"
+    first = f"{create} --method=clone{rate}" if backups.method == "Clone" else dump
     binlogs = f" --binlogs {_admin_options(inputs)}" if backups.prune_binlogs else ""
     prune = f'kingbus backup prune {config} --keep="$2"{binlogs} || exit {PRUNE_FAILED}'
-    return f'PATH=/tools/bin:$PATH\n{create} --from="$1"\n{prune}\n'
+    if backups.dump_every is not None:  # neither step may starve the other by failing every night
+        dump = f'{dump} --from="$1" --if-older-than={backups.dump_every} || status={PRUNE_FAILED}'
+        prune = f"status=0\n{dump}\n{prune}\nexit $status"
+    return f'PATH=/tools/bin:$PATH\n{functions}{first} --from="$1"\n{prune}\n'
 
 
 def _admin_options(inputs: Inputs) -> str:

@@ -108,6 +108,19 @@ def test_job_expires_binlogs_with_the_token_and_no_private_key(tmp_path):
     assert files == {str(prune["ca_file"]), str(prune["token_file"])}
 
 
+@pytest.mark.parametrize(("failing", "code"), [("nothing", 0), ("--if-older-than", 90)])
+def test_job_takes_a_clone_then_a_dump_if_due_and_prunes_even_if_that_fails(tmp_path, failing, code):
+    backups = {"method": "Clone", "dumpEvery": "1w", "maxRate": "2Mi", "connections": 2}
+    (container,) = job_template(backups)["spec"]["containers"]
+    (tmp_path / "kingbus").write_text(f'#!/bin/sh\necho "$@"\ncase "$*" in *{failing}*) exit 1; esac\n')
+    (tmp_path / "kingbus").chmod(0o755)
+    done = run(*container["command"], *container["args"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=False)
+    clone, dump, prune = (parse(line.split()).values for line in done.stdout.splitlines())
+    assert (clone["method"], clone["max_rate"], clone.get("connections")) == ("clone", 2 << 20, None)
+    assert (dump["period"], dump.get("max_rate"), dump["connections"]) == (7 * 86_400, None, 2)
+    assert (prune["keep"], done.returncode) == (7, code)
+
+
 LONG_AGO, JUST_NOW = "2026-01-01T00:00:00Z", "2026-01-09T23:59:00Z"
 
 

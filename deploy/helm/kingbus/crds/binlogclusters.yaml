@@ -979,6 +979,24 @@ spec:
                         maximum: 10000
                         format: int64
                         default: 7
+                      method:
+                        description: Dump (the default) or Clone. A clone is much faster, but restores only through Kingbus
+                          and only into the same MySQL series, so set dumpEvery too.
+                        type: string
+                        enum:
+                        - Dump
+                        - Clone
+                      dumpEvery:
+                        description: With method Clone, the job also takes a dump if the newest usable one is this old, such
+                          as 7d.
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
+                      maxRate:
+                        description: 'The most that a clone reads in a second, such as 100Mi. At least 1M. Default: no limit.'
+                        type: string
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        maxLength: 24
                       pruneBinlogs:
                         description: Also delete the archived binlogs that no kept backup and no reader needs. The job then
                           gets the admin token, to ask the nodes for their readers.
@@ -1073,6 +1091,10 @@ spec:
                     required:
                     - schedule
                     - credentialsSecretRef
+                    x-kubernetes-validations:
+                    - rule: '!(has(self.dumpEvery) || has(self.maxRate)) || (has(self.method) && self.method == ''Clone'')'
+                      message: 'archive.backups.dumpEvery and maxRate are for clones: set method: Clone, or remove them'
+                      fieldPath: .method
                     nullable: true
                 required:
                 - url
