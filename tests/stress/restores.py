@@ -42,6 +42,7 @@ from stress.restore_history import MISTAKEN_TABLE, History, State, differences, 
 _BACKUP_EVERY = 7
 _FEWEST_ROWS = 10
 _BEFORE_ORDERS = 2  # small tables that are sure to be complete once a load has created shop.orders
+_UNTIL_RESTART = ("report_user", "skip_replica_start", "skip_slave_start")  # read-only, and set for a clone's restart
 _MARKS = ("kingbus_differs.", "kingbus_restore.")
 _CHANGED_BY_RESTORE = ("gtid_", "event_scheduler")
 
@@ -217,12 +218,13 @@ class CloneRestores(Restores):
             target = point.target or f"--before-gtid={self._search(points[number:])}"
             report(f"{number + 1}: {target}")
             server = self._clones.server()
-            settings = _settings(server)
+            settings = {name: value for name, value in _settings(server).items() if name not in _UNTIL_RESTART}
             self._clones.restore(server, target)
             after = {name: value for name, value in _settings(server).items() if name in settings}  # without plugins'
             found = differences(point.state, read_state(server)) + differences(settings, after)
             assert not found, "\n".join([*found, self._commands.transcript])
             assert (status(server), server.value("SELECT @@event_scheduler")) == (None, "OFF")
+            assert not server.sql("SELECT * FROM performance_schema.persisted_variables"), self._commands.transcript
             server.kill()
             shutil.rmtree(server.data)
         report(f"killed: {dict(self._commands.kills)}")
