@@ -55,6 +55,12 @@ OBJECTS = (
 def stage(request, module_pool, tmp_path_factory):
     directory = tmp_path_factory.mktemp("stage")
     stage = start_stage(module_pool, request.param, directory)
+    start_archive(stage, directory)
+    yield stage
+    stage.close()
+
+
+def start_archive(stage, directory):
     (directory / "bucket").mkdir()
     archive = {"archive": {"url": f"file://{directory}/bucket", "interval": "100ms"}}
     (stage.dba.directory / "kingbus.yaml").write_text(yaml.safe_dump(archive))
@@ -62,8 +68,6 @@ def stage(request, module_pool, tmp_path_factory):
     stage.restart_with(**stage.settings)
     node = stage.cluster.nodes[0]
     wait_until(lambda: (node.status().get("archive") or {}).get("parcels"), 60, "the first upload")
-    yield stage
-    stage.close()
 
 
 @pytest.fixture(params=[MYSQL, MARIADB])
@@ -293,6 +297,26 @@ def test_former_source_is_rebuilt_by_a_clone(pool, tmp_path, monkeypatch):
         write_errant(old, *OBJECTS)
         with supervised(old):
             rejoin(stage, old, "--rebuild", "--from", f"127.0.0.1:{new.port}", "--method", "clone", "--yes")
+        assert_equal_replica(stage, old)
+        promote_with_retry(stage, old)
+        assert_equal_replica(stage, new)
+
+
+@pytest.mark.long
+def test_former_source_is_rebuilt_from_its_own_clone_backup(pool, tmp_path, monkeypatch):
+    monkeypatch.setenv("MYSQLD_PARENT_PID", str(os.getpid()))
+    with closing(start_stage(pool, MYSQL, tmp_path / "stage")) as stage:
+        start_archive(stage, tmp_path)
+        old, new = roles(stage)
+        old.sql("SET sql_log_bin = 0", "INSTALL PLUGIN clone SONAME 'mysql_clone.so'")
+        Commands(stage.dba, random.Random(0), kills=[0]).run([*backup_arguments(old), "--method", "clone"])
+        old.sql(f"INSERT INTO {TABLE} (count) VALUES (7)")
+        crash(stage, old, CHANGE)
+        old.start()
+        write_errant(old, *OBJECTS)
+        with supervised(old):
+            kill_after(stage, old, "FLUSH LOCAL PRIVILEGES", "--rebuild", "--yes")
+        assert rejoin(stage, old, "--rebuild", "--yes").fields["compared"] == "not_compared"
         assert_equal_replica(stage, old)
         promote_with_retry(stage, old)
         assert_equal_replica(stage, new)

@@ -2,53 +2,29 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 import shutil
 import subprocess
-from contextlib import closing, suppress
+from contextlib import closing
 from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import Shop, address, reason_of, supervised
+from support.servers.adding_replicas import Shop, add_with_kills, address, reason_of, supervised
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels
 
 from kingbus_node.dbserver.dba.errors import Reason
-from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies import attach, clone, cluster, replica
 
 BOTH = ["mariadb-10.11", pytest.param("mysql-8.4", marks=pytest.mark.long)]
 
 
-class Killed(BaseException):
-    pass
-
-
 @pytest.fixture(scope="module")
 def shop(request: pytest.FixtureRequest, module_pool: Pool) -> Shop:
     return Shop(module_pool, request.param)
-
-
-def add_with_kills(shop: Shop, server: Server, *options: str) -> int:
-    """Let each run send one more batch of statements than the last before it is killed. Return the number of kills."""
-    real_run = DbaSession.run
-    for allowed in itertools.count():
-        left = iter(range(allowed))
-
-        def run_or_die(session: DbaSession, *statements: str, left=left, **limits: float) -> None:
-            if statements and next(left, None) is None:
-                raise Killed
-            real_run(session, *statements, **limits)
-
-        with suppress(Killed), mock.patch.object(DbaSession, "run", run_or_die):
-            shop.add(server, *options)
-            break
-    return allowed
 
 
 @pytest.mark.parametrize("shop", BOTH, indirect=True)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 from unittest import mock
 
 import pytest
 from support.commands import KINGBUS, run
-from support.servers.adding_replicas import STOCK_MYSQL, Shop, address, reason_of, supervised
+from support.servers.adding_replicas import STOCK_MYSQL, Shop, add_with_kills, address, reason_of, supervised
 from support.servers.fixtures import Pool
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -70,4 +71,14 @@ def test_dump_is_loaded_if_the_server_cannot_fetch_the_clone(shop, server):
     server.sql("INSTALL PLUGIN clone SONAME 'mysql_clone.so'", "SET GLOBAL clone_ssl_cert = 'missing.pem'")
     assert reason_of(shop.try_add(server, "--method", "clone")) is Reason.REPLICATION
     assert f"with {shop.dump}: all are equal" in shop.add(server).stdout
+    shop.assert_replica(server)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_clone_backup_continues_after_a_kill_between_any_statements(shop, server):
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    with supervised(server):
+        assert add_with_kills(shop, server, "--method", "clone", "--listen", f"127.0.0.1:{port}") > 5
     shop.assert_replica(server)

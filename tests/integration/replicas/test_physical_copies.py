@@ -7,11 +7,12 @@ import os
 import shutil
 import signal
 from contextlib import closing
+from dataclasses import replace
 from unittest import mock
 
 import pytest
 from support.commands import run
-from support.servers.adding_replicas import Shop, contents, reason_of
+from support.servers.adding_replicas import Shop, add_with_kills, contents, reason_of
 from support.servers.fixtures import Pool
 from support.servers.installed import trial
 from support.servers.restoring_into import channels
@@ -22,7 +23,8 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.jobs.copies import replica
+from kingbus_node.jobs.copies import add, replica
+from kingbus_node.jobs.copies.cluster import read_cluster
 
 UNLOGGED = "SET sql_log_bin = 0"
 
@@ -67,7 +69,11 @@ def test_snapshots_of_the_source_and_of_a_replica_are_attached(release: str, poo
     second = snapshot(pool, release, first)
     assert channels(second)
     shop.source.sql("CALL shop.buy()")
-    assert "all are equal" in shop.add(second).stdout
+    with mock.patch.object(add, "read_cluster", lambda *given: replace(read_cluster(*given), filtered_users=["part"])):
+        change = "CHANGE REPLICATION SOURCE TO SOURCE_USER" if shop.is_mysql else "CHANGE MASTER TO MASTER_USER"
+        second.sql(f"{change} = 'part'")
+        assert refusal(shop, second) is Reason.FILTERED
+    assert add_with_kills(shop, second) > 5
     shop.assert_replica(second)
     if shop.is_mysql:
         assert refusal(shop, snapshot(pool, release, first, without="")) is Reason.SETTINGS

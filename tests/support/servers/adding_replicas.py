@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import threading
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli import main
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
@@ -132,3 +134,24 @@ class Shop(ArchivedSource):
         assert server.value("SELECT @@super_read_only" if self.is_mysql else "SELECT @@read_only") == 1
         assert str(server.value("SELECT status FROM information_schema.events")).endswith("SIDE_DISABLED")
         server.connect(user="app", password="sells").close()
+
+
+class Killed(BaseException):
+    pass
+
+
+def add_with_kills(shop: Shop, server: Server, *options: str) -> int:
+    """Let each run send one more batch of statements than the last before it is killed. Return the number of kills."""
+    real_run = DbaSession.run
+    for allowed in itertools.count():
+        left = iter(range(allowed))
+
+        def run_or_die(session: DbaSession, *statements: str, left=left, **limits: float) -> None:
+            if statements and next(left, None) is None:
+                raise Killed
+            real_run(session, *statements, **limits)
+
+        with contextlib.suppress(Killed), mock.patch.object(DbaSession, "run", run_or_die):
+            shop.add(server, *options)
+            break
+    return allowed
