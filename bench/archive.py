@@ -18,7 +18,7 @@ from contextlib import ExitStack, closing
 from functools import partial
 from unittest import mock
 
-from bench import copies, loading, recovery
+from bench import clones, copies, loading, recovery
 from bench.failover import Failover, usage
 from bench.figures import settle
 from bench.promotion import commits
@@ -228,9 +228,11 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
-        "what", nargs="*", help="backup, dump, load, tables, restore, memory, ingest, requests, cluster, crowd, files"
+        "what",
+        nargs="*",
+        help="backup, clone, dump, load, tables, restore, memory, ingest, requests, cluster, crowd, files",
     )
-    parser.add_argument("--gigabytes", type=float, default=1, help="the size of the input for backup and memory")
+    parser.add_argument("--gigabytes", type=float, default=1, help="the size of the input for backup, clone and memory")
     parser.add_argument("--megabytes", type=int, default=600, help="the size of the tables for dump and load")
     parser.add_argument("--transactions", type=int, default=20_000, help="the number that restore replays")
     parser.add_argument("--rounds", type=int, default=_ROUNDS, help="how often backup and dump repeat what they can")
@@ -238,6 +240,7 @@ def main() -> None:
     args, log = parser.parse_args(), progress_printer()
     known: dict[str, Callable[[Pool, ObjectStore, Report], None]] = {
         "backup": partial(copies.backup, gigabytes=args.gigabytes, rounds=args.rounds),
+        "clone": partial(clones.clone, gigabytes=args.gigabytes),
         "dump": partial(copies.dump, megabytes=args.megabytes, rounds=args.rounds),
         "load": partial(loading.load, megabytes=args.megabytes),
         "tables": partial(copies.tables, count=args.tables),

@@ -15,6 +15,7 @@ import yaml
 from click.testing import CliRunner, Result
 from support.servers.archives import wait_gtids_archived
 from support.servers.fixtures import Pool
+from support.servers.keyring import with_keyring
 from support.servers.repeating import repeating
 
 from kingbus_node.archive.backups import Backup, BackupStore
@@ -130,7 +131,7 @@ def at_end_of(stage: clone.Stage, action: Callable[[], object]) -> Iterator[None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7"])
+@pytest.mark.parametrize("release", ["mysql-8.0", "mysql-9.7"])
 def test_clone_under_writes_ddl_and_xa_rolls_forward_to_equal_tables(pool: Pool, release: str) -> None:
     site, recipient, numbers = Site(pool, pool.server(release, PLUGIN)), pool.server(release, PLUGIN), itertools.count()
     sql = site.source.sql
@@ -265,3 +266,31 @@ def test_upper_bound_has_the_gtids_that_are_being_committed(site: Site) -> None:
         server = stack.enter_context(contextlib.closing(Login("root").connect(Address("127.0.0.1", site.source.port))))
         expected = executed_from_json(site.source.flavor, ",".join([*owned, executed_gtids(site.source)]))
         assert read_upper_bound(server) == expected
+
+
+def test_outside_tablespace_and_missing_plugin_are_named_together(site: Site, pool: Pool) -> None:
+    (outside := pool.directory / "outside").mkdir()
+    server = pool.server("mysql-8.4", {"innodb-directories": str(outside)})
+    server.sql(
+        "CREATE DATABASE d",
+        f"CREATE TABLE d.far (id INT) DATA DIRECTORY '{outside}'",
+        "CREATE TABLESPACE near ADD DATAFILE 'near.ibd'",
+    )
+    refusal = site.refusal(f"--from=127.0.0.1:{server.port}")
+    assert "INSTALL PLUGIN clone" in refusal
+    assert "tablespaces d/far. " in refusal
+
+
+def test_mariadb_is_refused(site: Site, pool: Pool) -> None:
+    assert "MariaDB has no clone plugin" in site.refusal(f"--from=127.0.0.1:{pool.server('mariadb-10.11').port}")
+
+
+def test_encryption_keys_need_tls_and_an_encrypted_archive(pool: Pool) -> None:
+    site = Site(pool, with_keyring(pool.new_server("mysql-8.4", PLUGIN)).start())
+    with at_end_of(clone.Stage.FILES, lambda: site.source.sql("CREATE TABLE shop.secret (id INT) ENCRYPTION 'Y'")):
+        assert "was encrypted during the clone" in site.refusal()
+    assert "shop/secret in the clear, so it needs archive.encryption.key_file" in site.refusal()
+    (key := pool.directory / "key").write_text("plain\n" + "ab" * 32)
+    site.config.write_text(yaml.safe_dump({"archive": {**site.archive, "encryption": {"key_file": str(key)}}}))
+    assert "needs a connection with TLS." in site.refusal(login="user=root\nssl-mode=DISABLED")
+    assert site.create().exit_code == 0

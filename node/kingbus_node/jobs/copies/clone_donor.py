@@ -18,6 +18,7 @@ from kingbus_node.serve.channel import ClientChannel, DisconnectedError, PeerTim
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.memory_file import create_memory_file
 from kingbus_node.util.pki import issue_ca, key_to_pem, to_pem
+from kingbus_node.util.startup import reusing_buffers
 from kingbus_node.util.threads import in_thread
 from kingbus_node.wire import auth, capabilities, clone, errors
 from kingbus_node.wire.clone import Answer, Command
@@ -28,6 +29,7 @@ _ANY: Final = ("0.0.0.0", "::")
 _LOGIN_TIMEOUT: Final = 10.0
 _MAX_LOGINS: Final = 64  # at a time. The oldest makes room for a new one, so idle clients keep nobody out
 _MAX_COMMAND: Final = 1 << 16
+_LARGEST_BUFFER: Final = 17 << 20  # in reading a part. Page faults would cost more than its decompression
 _UTF8MB4: Final = 255
 
 
@@ -149,7 +151,8 @@ class CloneDonor:
                 clone.check_init(command)
                 channel.send(self._offer)
             case Command.EXECUTE:
-                self._play(channel)
+                with reusing_buffers(_LARGEST_BUFFER):
+                    self._play(channel)
             case Command.ACK:
                 self._recipient_error = self._recipient_error or clone.ack_error(command)
             case Command.EXIT:
