@@ -11,6 +11,8 @@ from kingbus_node.dbserver.queries import Queries
 
 REPLICATED: Final = "STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"
 """The condition for events that a replicated statement has created or altered."""
+LAST_RUN: Final = "UNIX_TIMESTAMP(CONVERT_TZ(IFNULL(EXECUTE_AT, ENDS), TIME_ZONE, 'SYSTEM'))"
+"""The expression for the end of an event's schedule, in Unix seconds; NULL if it has none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
@@ -51,6 +52,7 @@ _ER_NO_SUPERVISOR: Final = 3707  # ER_RESTART_SERVER_FAILED: the copy is complet
 _CLONE_TIMEOUT: Final = 30 * 86_400.0
 _RESTART_WAIT: Final = 900.0  # it includes InnoDB's recovery, and a kubelet's back-off of up to five minutes
 _UNSUPERVISED_WAIT: Final = 20.0  # for a container's restart policy, which the server does not know of
+_EVENT_MARGIN: Final = 86_400.0  # seconds that a clone is assumed to take at most
 _POLL_INTERVAL: Final = 0.2
 _RESTART_POLL_INTERVAL: Final = 0.05
 
@@ -118,12 +120,13 @@ def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[st
             f"{name} would restart with the source's accounts, which have no administrator {stored.login.user} with "
             "this password. Give --source-defaults-file a login that the source had at the time of the backup"
         )
-    if not recipient.can_persist:
-        forgets = f"{name} ignores persisted settings, so after its restart it would"
-        if profile.has_events and _start_value(recipient, "event_scheduler") not in ("OFF", "DISABLED"):
-            yield f"{forgets} run the scheduled events. Start it with --event-scheduler=OFF"
-        if profile.has_channels and _start_value(recipient, "skip_replica_start") != "ON":
-            yield f"{forgets} replicate as {stored.backup.server} did. Start it with --skip-replica-start"
+    # A server starts its scheduler just before it applies the persisted super_read_only, so an overdue event runs.
+    is_due = profile.event_ends is not None and profile.event_ends < time.time() + _EVENT_MARGIN
+    may_run = is_due or (profile.has_events and not recipient.can_persist)
+    if may_run and _start_value(recipient, "event_scheduler") not in ("OFF", "DISABLED"):
+        yield f"{name} could run scheduled events when it restarts. Start it with --event-scheduler=OFF"
+    if profile.has_channels and not recipient.can_persist and _start_value(recipient, "skip_replica_start") != "ON":
+        yield f"{name} ignores persisted settings, so it would restart as a replica. Start it with --skip-replica-start"
 
 
 def _has_keyring(server: DbaSession) -> bool:
@@ -137,10 +140,13 @@ def _has_keyring(server: DbaSession) -> bool:
 
 
 def _start_value(server: DbaSession, name: str) -> str:
-    """Return the value with which the server has started, or '' if it was changed since."""
+    """Return the value that the server's options give a variable, or '' if it was changed since."""
     variables = server.variables()
-    query = "SELECT 1 FROM performance_schema.variables_info WHERE VARIABLE_SOURCE <> 'DYNAMIC' AND VARIABLE_NAME = "
-    return variables[name] if server.query(query + quote(variables.own_name(name))) else ""
+    source = server.value(
+        "SELECT VARIABLE_SOURCE FROM performance_schema.variables_info "
+        f"WHERE VARIABLE_NAME = {quote(variables.own_name(name))}"
+    )
+    return "" if source in ("", "DYNAMIC", "PERSISTED") else variables[name]
 
 
 def _live_obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:

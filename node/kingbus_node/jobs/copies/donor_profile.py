@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.events import list_events
+from kingbus_node.dbserver.events import LAST_RUN
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.password_hashes import StoredPassword
 from kingbus_node.jobs.copies.own_extensions import Extensions, read_extensions
@@ -48,16 +48,21 @@ class DonorProfile:
     has_events: bool  # that are enabled
     has_channels: bool
     administrators: Sequence[Administrator] = field(repr=False)
+    event_ends: float | None = None  # the earliest `LAST_RUN` of an enabled event
 
 
 def read_profile(donor: DbaSession) -> DonorProfile:
     """Read the profile of a server that can clone. Needs SELECT, EVENT and REPLICATION CLIENT. Raises ServerError."""
     variables = donor.variables()
+    ((events, ends),) = donor.query(
+        f"SELECT COUNT(*), MIN({LAST_RUN}) FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'"
+    )
     return DonorProfile(
         settings={name: variables[name] for name in _SAME},
         variables=list(variables),
         extensions=read_extensions(donor),
-        has_events=bool(list_events(donor, "STATUS = 'ENABLED'")),
+        has_events=events != "0",
+        event_ends=None if ends is None else float(ends),
         has_channels=bool(read_channels(donor)),
         administrators=[Administrator(*(value or "" for value in row)) for row in donor.query(_ADMINISTRATORS)],
     )

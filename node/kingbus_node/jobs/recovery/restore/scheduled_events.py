@@ -10,7 +10,7 @@ from typing import Final
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dba.session import DbaSession
-from kingbus_node.dbserver.events import REPLICATED, Event, list_events, set_enabled
+from kingbus_node.dbserver.events import LAST_RUN, REPLICATED, Event, list_events, set_enabled
 from kingbus_node.jobs.recovery.restore.event_states import EventKey, event_states
 from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.schema_changes import SchemaChange, schema_changes
@@ -50,8 +50,7 @@ def restore_events(
         session.run(journal.statement())
         states = _states_at_target(restore, journal, states, replicated, tick)
     # The source's scheduler disables an event after its last run, and does not log that.
-    last_run = "UNIX_TIMESTAMP(CONVERT_TZ(IFNULL(EXECUTE_AT, ENDS), TIME_ZONE, 'SYSTEM'))"
-    expired = list_events(session, f"{last_run} <= {restore.state.timestamp}")
+    expired = list_events(session, f"{LAST_RUN} <= {restore.state.timestamp}")
     for event in list_events(session, "STATUS <> 'ENABLED'"):
         state = states.get(_key(event))
         if state is None and _key(event) in replicated:
