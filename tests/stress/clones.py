@@ -57,7 +57,7 @@ class Clones:
         self.refusals: list[str] = []
 
     def server(self) -> Server:
-        server = with_keyring(self._pool.new_server(self._release))
+        server = with_keyring(self._pool.new_server(self._release, {"performance-schema": "ON"}))
         server.environment = {"MYSQLD_PARENT_PID": str(os.getpid())}
         return server.start()
 
