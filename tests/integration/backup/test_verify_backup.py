@@ -131,7 +131,7 @@ def test_one_backup_and_then_the_chain_are_verified_on_the_same_server(site: Sit
     first = site.back_up()
     with mock.patch.object(fill, "load_dump", wraps=fill.load_dump) as load:
         assert chain(site.verify("--connections=2")) == (first, first, "verified")
-    assert load.call_args.args[-1] == 2
+    assert load.call_args.args[5] == 2
 
     site.source.sql(
         "CALL shop.buy()",
