@@ -135,6 +135,7 @@ def test_damaged_or_killed_clone_is_not_restored_until_a_run_finishes(shop: Clon
         part.write_bytes(whole)
     assert not executed_gtids(server)
     assert_settled(server)
+    assert reason(shop.restore, server, backup=shop.dump) is Reason.NOT_EMPTY
     with killed_after(clone, "_prepare"):
         shop.restore(server)
     with killed_after(into, "clone"):

@@ -114,7 +114,7 @@ def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[st
     if missing := facts.collations - {str(row[0]) for row in recipient.query("SHOW COLLATION")}:
         yield f"{name} lacks the collation {min(missing)}"
     if facts.encrypted and not _has_keyring(recipient):
-        yield f"it has encrypted tablespaces, and {name} has no keyring"
+        yield f"it has encrypted tablespaces, and {name} has no keyring, or no performance_schema that shows it"
     if not any(account.may_accept(stored.login) for account in profile.administrators):
         yield (
             f"{name} would restart with the source's accounts, which have no administrator {stored.login.user} with "

@@ -208,11 +208,11 @@ def _divide(
 
 @contextlib.contextmanager
 def _noting_failure(session: DbaSession, dump: SqlDump) -> Iterator[None]:
-    """Record a failure that may be the dump's fault, so that the next run takes a newer backup if there is one."""
+    """Record a failure that this dump may meet again, so that the next run takes a newer backup if there is one."""
     try:
         yield
     except OperationError as error:
-        if error.reason in (Reason.LOAD, Reason.BACKUP):
+        if error.reason in (Reason.LOAD, Reason.BACKUP, Reason.NOT_EMPTY):
             session.observer.check_interrupt()  # Ctrl-C makes the client fail too
             with contextlib.suppress(ServerError):  # and so does the loss of the server
                 if has_partial_load(session, dump):

@@ -30,6 +30,7 @@ ARGUMENTS: Final = (
     "--skip-column-names",
     "--loose-skip-print-query-on-error",
 )
+_ER_SCHEMA_DIR_EXISTS: Final = 3678
 _ERROR: Final = re.compile(r"^ERROR(?: (\d+)(?: \(\w+\))?)?(?: at line (\d+))?: (.*)", re.MULTILINE)
 _POLL_INTERVAL: Final = 0.2
 _READ_BYTES: Final = 1 << 16
@@ -118,6 +119,9 @@ class ClientProcess:
 
     def failure_at(self, found: ClientError) -> OperationError:
         line, error = found
+        if error.code == _ER_SCHEMA_DIR_EXISTS:  # no fault of the dump, and no statement removes the directory
+            advice = "An unfinished clone leaves such directories. Use a newly initialized server, or another clone"
+            return OperationError(f"{self._failure}: {error}. {advice}", Reason.NOT_EMPTY)
         text = re.sub(r" near '.*", "", error.text)  # that part of the statement may have a password's hash
         if error.code in NO_TABLESPACE:
             text += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
