@@ -34,7 +34,6 @@ def create(site, *options):
 
 
 def chain(result):
-    print(result)
     return result["backup"], result["compared_with"], result.get("outcome")
 
 
@@ -63,7 +62,8 @@ def test_one_spare_server_takes_damaged_and_differing_clones_and_dumps_in_turn(s
     part.write_bytes(whole[:-9] + bytes([whole[-9] ^ 1]) + whole[-8:])
     assert chain(site.verify()) == (clone, clone, "unloadable")
     part.write_bytes(whole)
-    assert chain(site.verify("--backup", dump)) == (dump, dump, "verified")
+    assert site.try_verify("--backup", dump).exit_code == 1  # the failed clone has left its directories
+    assert site.listed()[dump]["verification"] is None
     differing = site.verify()
     assert chain(differing) == (clone, dump, "failed")
     assert "shop.marks has 2 rows instead of 3" in differing["problem"]

@@ -42,6 +42,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.startup import free_large_buffers
 
 _UNLOADABLE: Final = (Reason.LOAD, Reason.BACKUP, Reason.DIFFERS)
+_NO_RESULT: Final = (Reason.INTERRUPTED, Reason.NOT_EMPTY)  # no fault of the backup
 _READERS: Final = 4  # connections
 _SHOWN: Final = 3  # differences in a record, which status shows
 
@@ -124,7 +125,7 @@ class _Verifier:
             is_equal = self._report.proof is Proof.EQUAL
             outcome = VerificationOutcome.VERIFIED if is_equal else VerificationOutcome.NOT_COMPARED
         except OperationError as error:
-            if error.reason is Reason.INTERRUPTED or isinstance(error, CloneFailedError):  # no fault of the backup
+            if error.reason in _NO_RESULT or isinstance(error, CloneFailedError):
                 raise
             # Ctrl-C and the loss of the server make the client fail too.
             self._session.observer.check_interrupt()
