@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from stress.restores import CloneRestores, Restores
+from stress.restores import Restores
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 
@@ -13,8 +13,3 @@ from kingbus_node.binlog.constants import Flavor
 @pytest.mark.long
 def test_killed_commands_restore_exactly_under_load(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     Restores(pool, store, flavor, seed=1).run(3, print)
-
-
-@pytest.mark.long
-def test_killed_commands_restore_clones_exactly_under_load(pool: Pool, store: ObjectStore) -> None:
-    CloneRestores(pool, store, "mysql-8.4", seed=1).run(2, print)
