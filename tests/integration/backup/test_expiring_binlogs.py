@@ -33,6 +33,7 @@ def test_node_takes_pruned_binlogs_for_expired(pool, tmp_path, monkeypatch, flav
     def command(*words, code=0):
         result = kingbus(*words, f"--config={node.directory / 'kingbus.yaml'}", "-o", "json")
         assert result.exit_code == code, result.output
+        assert "WARNING" not in result.stderr
         return json.loads(result.stdout)
 
     def prune(code=0):

@@ -37,7 +37,7 @@ def test_connection_back_is_tried_before_the_load(shop, pool, monkeypatch):
     done = shop.cli(server, "--backup", shop.first)
 
     assert user_tables(server) == user_tables(shop.source)
-    assert "connection-test" not in done.stdout + done.stderr
+    assert "WARNING" not in done.stderr
 
 
 def try_backup(shop, server):

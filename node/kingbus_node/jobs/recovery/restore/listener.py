@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.archive.positions import file_position
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.dbserver.dba.channel import NAME, ReplicaChannel
@@ -23,8 +24,6 @@ _ANY: Final = ("0.0.0.0", "::")
 _CONNECT_TIMEOUT: Final = 20.0
 _RETRY_TIME: Final = 2.0  # after a failed attempt to connect
 _POLL_INTERVAL: Final = 0.02
-_NOWHERE: Final = FilePosition("kingbus-connection-test", 4)
-"""A start from which a server gets no event, so it applies none even if it restarts with that channel."""
 
 
 class Listener:
@@ -52,6 +51,7 @@ class Listener:
             supervisor = restore.serve(replace(options, host=local))  # the address is forwarded to this machine
         self._address = Address(local if listen.host in _ANY else listen.host, supervisor.address[1])
         self._session, self._channel, self._password = session, ReplicaChannel(session), account.password
+        self._end = file_position(restore.state)
 
     def point_channel(self, at: FilePosition | None) -> None:
         """Point the server's temporary channel here: `at` a position, or else after its GTIDs."""
@@ -60,7 +60,7 @@ class Listener:
 
     def try_connection(self) -> None:
         """Make the server log in here once, so that a firewall shows before a load of hours, and not after it."""
-        self.point_channel(_NOWHERE)
+        self.point_channel(self._end)  # so it gets no transaction, even if it restarts with this channel
         self._channel.start_receiver()
         for waited in polling(math.inf, _POLL_INTERVAL, self._session.tick):
             status = self._channel.status()

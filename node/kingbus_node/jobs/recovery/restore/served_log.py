@@ -358,6 +358,10 @@ class Restore:
         state = log.state
         first = max(state.metadata.reset_file, state.oldest_file)
         for file in CatalogueReader(log.directory).range(first, state.file_id):
+            with contextlib.suppress(ObjectError, ColdObjectError):
+                if self.catalog.lookup(file.start_index) is None:  # it has expired, which deserves no warning
+                    self.cold = None
+                    continue
             try:
                 self._cache.fetch(file.start_index, read_ahead=False)
             except RetryLaterError as error:
