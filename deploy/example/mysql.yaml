@@ -55,7 +55,7 @@ spec:
       containers:
         - name: mysql
           image: mysql:8.4
-          args: [--gtid-mode=ON, --enforce-gtid-consistency=ON, --mysqlx=OFF, --pid-file=/var/run/mysqld/mysqld.pid]
+          args: [--gtid-mode=ON, --enforce-gtid-consistency=ON, --plugin-load-add=mysql_clone.so, --mysqlx=OFF, --pid-file=/var/run/mysqld/mysqld.pid]
           env:
             - {name: MYSQL_ROOT_PASSWORD, valueFrom: {secretKeyRef: {name: mysql, key: root}}}
             - {name: SOURCE_PASSWORD, valueFrom: {secretKeyRef: {name: orders-source, key: password}}}

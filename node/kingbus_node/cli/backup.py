@@ -446,10 +446,16 @@ def scheduled(
             click.echo(printable(f"The leader is {leader}, whose host takes the backup."))
             return
         job = replace(job, client=client, archive=find_archive(client))
-    _create(job, request, "table")
-    try:  # each step has its own client, because the token may be new by then
-        if dump_every is not None:
-            dump = _request(address, "dump", 0, None, connections)
-            _create(replace(job, client=own_client(config)), dump, "table", dump_every)
-    finally:  # or a dump that fails every night would let the clones pile up
-        _prune(replace(job, client=own_client(config)), keep, "table", binlogs=binlogs)
+    has_failed = False
+    wanted = [] if dump_every is None else [(_request(address, "dump", 0, None, connections), dump_every)]
+    for one, period in ((request, None), *wanted):
+        try:  # each step has its own client, because the token may be new by then
+            _create(replace(job, client=own_client(config)), one, "table", period)
+        except click.ClickException as error:  # no step may starve the others by failing every night
+            if dump_every is None:
+                raise
+            error.show()
+            has_failed = True
+    _prune(replace(job, client=own_client(config)), keep, "table", binlogs=binlogs)
+    if has_failed:
+        raise click.exceptions.Exit(1)

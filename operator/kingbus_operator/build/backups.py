@@ -92,10 +92,11 @@ def _script(inputs: Inputs, backups: Backups) -> str:
     first = f"{create} --method=clone{rate}" if backups.method == "Clone" else dump
     binlogs = f" --binlogs {_admin_options(inputs)}" if backups.prune_binlogs else ""
     prune = f'kingbus backup prune {config} --keep="$2"{binlogs} || exit {PRUNE_FAILED}'
-    if backups.dump_every is not None:  # neither step may starve the other by failing every night
+    first += ' --from="$1"'
+    if backups.dump_every is not None:  # no step may starve the others by failing every night
         dump = f'{dump} --from="$1" --if-older-than={backups.dump_every} || status={PRUNE_FAILED}'
-        prune = f"status=0\n{dump}\n{prune}\nexit $status"
-    return f'PATH=/tools/bin:$PATH\n{functions}{first} --from="$1"\n{prune}\n'
+        first, prune = f"status=0\n{first} || status=$?\n{dump}", f"{prune}\nexit $status"
+    return f"PATH=/tools/bin:$PATH\n{functions}{first}\n{prune}\n"
 
 
 def _admin_options(inputs: Inputs) -> str:

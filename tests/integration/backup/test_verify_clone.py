@@ -78,3 +78,8 @@ def test_schedule_adds_a_dump_only_when_it_is_due_and_keeps_it(site):
         site.archive()
         assert said in run(*KINGBUS, *command, "--method=clone", "--dump-every=7d", "--connections=2").stdout
     assert [item["kind"] for item in site.listed().values()] == ["dump", "clone"]
+
+    site.source.sql("CREATE TABLE shop.old (id INT) ENGINE = MyISAM")
+    done = run(*KINGBUS, *command, "--method=clone", "--dump-every=1ms", check=False)
+    site.source.sql("DROP TABLE shop.old")
+    assert (done.returncode, "shop.old" in done.stderr, "Created backup" in done.stdout) == (1, True, True)

@@ -108,8 +108,8 @@ def test_job_expires_binlogs_with_the_token_and_no_private_key(tmp_path):
     assert files == {str(prune["ca_file"]), str(prune["token_file"])}
 
 
-@pytest.mark.parametrize(("failing", "code"), [("nothing", 0), ("--if-older-than", 90)])
-def test_job_takes_a_clone_then_a_dump_if_due_and_prunes_even_if_that_fails(tmp_path, failing, code):
+@pytest.mark.parametrize(("failing", "code"), [("nothing", 0), ("--if-older-than", 90), ("--method=clone", 1)])
+def test_job_takes_a_clone_then_a_dump_if_due_and_prunes_even_if_one_fails(tmp_path, failing, code):
     backups = {"method": "Clone", "dumpEvery": "1w", "maxRate": "2Mi", "connections": 2}
     (container,) = job_template(backups)["spec"]["containers"]
     (tmp_path / "kingbus").write_text(f'#!/bin/sh\necho "$@"\ncase "$*" in *{failing}*) exit 1; esac\n')

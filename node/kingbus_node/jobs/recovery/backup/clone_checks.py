@@ -56,7 +56,10 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
 
 def _setting_problems(variables: Mapping[str, str]) -> Iterator[str]:
     if "clone_buffer_size" not in variables:
-        yield "the clone plugin is not loaded (run INSTALL PLUGIN clone SONAME 'mysql_clone.so' there)"
+        remedy = "put plugin-load-add = mysql_clone.so into its my.cnf and those of all candidates, and restart"
+        if variables["super_read_only"] == "OFF":
+            remedy += ", or for now run INSTALL PLUGIN clone SONAME 'mysql_clone.so' there"
+        yield f"the clone plugin is not loaded ({remedy})"
         return
     if int(variables["clone_buffer_size"]) > MAX_BUFFER:
         yield f"clone_buffer_size is more than {MAX_BUFFER}"
