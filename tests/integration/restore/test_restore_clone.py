@@ -95,7 +95,7 @@ def test_clone_restores_the_whole_server_without_a_client_program(shop: ClonedSh
     result = json.loads(done.stdout)
     assert (result["backup"], result["tables"]) == (shop.clone, None)
     assert done.stderr.index("the whole server is restored") < done.stderr.index("Clone backup")
-    assert any("No rows were compared" in note for note in result["notes"])
+    assert any("not by its rows" in note for note in result["notes"])
     server.sql("SET sql_log_bin = 0", "DROP USER probe@localhost")
     assert contents(server) == shop.before_mistake
     assert executed_gtids(server) == executed_gtids(shop.source)

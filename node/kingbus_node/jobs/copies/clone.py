@@ -193,7 +193,7 @@ def clone(
     recipient.observer.step(f"Wait for {recipient.address} to restart")
     recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
     if not is_supervised:
-        recipient.observer.note(f"{recipient.address} has no supervisor such as systemd, so it shuts down. Start it.")
+        recipient.observer.note(f"{recipient.address} shuts down. Start it, unless Kubernetes or systemd does.")
     seconds = _RESTART_WAIT if is_supervised or isinstance(donor, StoredClone) else _UNSUPERVISED_WAIT
     recipient.after_changes(lambda: _await_restart(donor.login, recipient, seconds))
 
@@ -210,7 +210,7 @@ def bounds_problem(backup: Backup, recipient: DbaSession, log: LogState) -> str:
 
 def stored_report(backup_id: str) -> FillReport:
     """Return the report on a backup's clone that has passed `bounds_problem`."""
-    remark = "Checked the backup's checksums and the copy's GTIDs. No rows were compared: a clone has no fingerprints."
+    remark = "The clone itself has no fingerprints, so it was checked by its checksums and GTIDs, not by its rows."
     return FillReport(origin=backup_id, remarks=[remark])
 
 
