@@ -170,7 +170,7 @@ def _first_selected(reader: LogReader, selection: FileSelection) -> FileInfo | N
         except RetryLaterError as error:
             raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
     oldest = next(reader.files(), None)
-    with suppress(StoreError):  # then nothing is left out, and whoever reads the files learns which one is unreadable
+    with suppress(StoreError):  # then nothing is left out, and the reader of the files learns which one is unreadable
         if oldest is not None and selection.since is not None:
             near = _file_near(reader, oldest, selection.since)
             return reader.file(max(oldest.id, _first_ending_since(reader, near, selection.since).id - 1))

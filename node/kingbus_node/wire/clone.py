@@ -75,7 +75,7 @@ class Offer:
 
 
 class Descriptor(NamedTuple):
-    """What a recorder needs to know of a descriptor."""
+    """The fields of a descriptor that a recorder needs."""
 
     stage: Stage | None = None  # that begins or ends
     ack: bytes = b""  # the command for which the donor now waits

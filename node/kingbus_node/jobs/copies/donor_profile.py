@@ -1,4 +1,4 @@
-"""What a clone brings along from its donor, and what decides whether a recipient can restart on it."""
+"""The facts about a donor that decide whether a recipient can restart on its clone."""
 
 from __future__ import annotations
 

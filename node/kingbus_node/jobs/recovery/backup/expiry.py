@@ -46,7 +46,7 @@ class Expiry:
 
 
 class _Need(NamedTuple):
-    """The start of the oldest binlog file that somebody needs. Without a file, all are needed."""
+    """The start of the oldest binlog file that a backup or a reader needs. Without a file, all are needed."""
 
     who: str
     file: str | None = None
