@@ -20,7 +20,7 @@ from pymysql.constants import ER
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.dialect import quote_table
-from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
+from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.dbserver.provider_objects import is_provider_object
@@ -28,6 +28,7 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.dbserver.write_hold import table_lock
 
 _IDLE_LIMIT: Final = 3  # seconds after which the server releases a lock by itself, should this process be stopped
+_ANSWER_LIMIT: Final = 5.0  # seconds after which a request is killed, should the server overrun lock_wait_timeout
 _FLUSHABLE_WAIT: Final = 0.2
 _SETUP: Final = "SET SESSION autocommit = 1, lock_wait_timeout = 1"
 
@@ -67,15 +68,26 @@ class BusyTables:
 
     def _hold_table(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> None:
         with contextlib.suppress(ServerError):  # then the position keeps moving, which the caller sees
+            session.set_timeout(_ANSWER_LIMIT)
             session.query(f"SET SESSION wait_timeout = {_IDLE_LIMIT}")
-            if not (name in self._starved and self._lock_in_turn(session, name, is_over)):
-                try:
-                    session.query(table_lock(*name))
-                finally:
-                    if is_over.is_set():  # writers have kept overtaking the request
-                        self._starved.add(name)
+            own = int(session.required_value("SELECT CONNECTION_ID()"))
+            try:
+                self._request(session, name, is_over)
+            except Disconnected:  # the request may live on, with writers queued behind it
+                with contextlib.closing(self._connect()) as other:
+                    other.set_timeout(_ANSWER_LIMIT)
+                    other.query(f"KILL {own}")
+                return
             is_over.wait()
             session.query("UNLOCK TABLES")
+
+    def _request(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> None:
+        if not (name in self._starved and self._lock_in_turn(session, name, is_over)):
+            try:
+                session.query(table_lock(*name))
+            finally:
+                if is_over.is_set():  # writers have kept overtaking the request
+                    self._starved.add(name)
 
     def _lock_in_turn(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> bool:
         """Request the lock that new writers cannot overtake. Return False if the account may not, or if a long

@@ -24,6 +24,7 @@ from support.servers.providers import ADMIN_PASSWORD, ADMIN_USER, AZURE, HEARTBE
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
+from kingbus_node.dbserver import busy_tables
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.demo.servers.compare import table_sums
@@ -215,6 +216,20 @@ def test_dump_starts_although_transactions_on_a_table_always_overlap(site: Site)
     with writing(site.source, *[slow] * 16, pause=0), site.dump() as taken:
         assert b"Dump completed" in b"".join(taken.chunks(1 << 20))
     assert taken.fingerprints.row_counts()["shop", "visits"] - before == int(str(taken.gtids).split("-")[-1]) - first
+
+
+@on("rds")
+def test_lock_request_that_gets_no_answer_is_killed(site: Site, monkeypatch) -> None:
+    endless = "DO BENCHMARK(1000000000000, SHA1('lock'))"  # a disconnect alone does not end it
+    running = "SELECT 1 FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO BENCHMARK%'"
+    monkeypatch.setattr(busy_tables, "table_lock", lambda *_: endless)
+
+    def connect():
+        return ADMIN.connect(Address("127.0.0.1", site.source.port))
+
+    with closing(connect()) as server, busy_tables.BusyTables(server, connect).hold(1):
+        wait_until(lambda: site.source.sql(running), 30, "the request")
+    wait_until(lambda: not site.source.sql(running), 30, "the request to end")
 
 
 @pytest.mark.parametrize("name", ["rds", "rds-without-gtids", "rds-mariadb"])

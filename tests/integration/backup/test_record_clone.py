@@ -79,7 +79,7 @@ class Site:
 
     def wait_clone_ended(self) -> None:
         wait_until(lambda: not self.is_cloning(), 30, "the clone to end on the source")
-        assert not list(self.source.data.glob("#ib_archive/log_group*/*"))
+        wait_until(lambda: not list(self.source.data.glob("#ib_archive/log_group*/*")), 30, "its redo log to go")
 
     def write(self) -> None:
         self.source.sql("INSERT INTO shop.t (data) VALUES (RANDOM_BYTES(1000))")
@@ -246,10 +246,10 @@ def test_absent_store_ends_the_clone_on_the_source(site: Site, monkeypatch: pyte
 def test_clone_ends_before_its_redo_log_fills_the_disk(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     def write_until_stopped() -> None:
         assert site.is_cloning()
+        monkeypatch.setattr(clone_recorder, "MAX_REDO", 10_000)  # only now: an idle server writes redo too
         with repeating(site.write, 0.01):
             site.wait_clone_ended()
 
-    monkeypatch.setattr(clone_recorder, "MAX_REDO", 10_000)
     monkeypatch.setattr(clone_recorder, "REDO_SHARE", 0)
     with at_end_of(clone.Stage.PAGES, write_until_stopped):
         assert "MiB of redo log" in site.refusal()
