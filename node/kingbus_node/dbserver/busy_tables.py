@@ -19,7 +19,7 @@ from pymysql.constants import ER
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
-from kingbus_node.dbserver.dialect import quote_table
+from kingbus_node.dbserver.dialect import quote, quote_table
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.dbserver.open_tables import await_flushable
@@ -90,15 +90,32 @@ class BusyTables:
                     self._starved.add(name)
 
     def _lock_in_turn(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> bool:
-        """Request the lock that new writers cannot overtake. Return False if the account may not, or if a long
-        statement uses the table.
+        """Request the lock that new writers cannot overtake. Return False if there is none, if the account may not, or
+        if a long statement uses the table.
         """
+        if (request := _priority_lock(session, name)) is None:
+            return False
         with self._turn:
             try:
                 if not is_over.is_set() and await_flushable(session, _FLUSHABLE_WAIT, name):
                     return False
                 if not is_over.is_set():
-                    session.query(f"FLUSH LOCAL TABLES {quote_table(name)} WITH READ LOCK")
+                    session.query(request)
             except (QueryError, Refused) as error:
                 return error.code == ER.LOCK_WAIT_TIMEOUT
         return True
+
+
+def _priority_lock(server: Queries, name: tuple[str, str]) -> str | None:
+    """Return the statement that locks this table alone ahead of new writers, if there is one."""
+    if server.dialect.is_mariadb:
+        return f"FLUSH LOCAL TABLES {quote_table(name)} WITH READ LOCK"
+    # On MySQL, that flush can hang beyond its timeout beside open snapshots. A write lock extends to related tables.
+    schema, table = map(quote, name)
+    is_related = server.query(
+        f"SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = {schema} "
+        f"AND EVENT_OBJECT_TABLE = {table} UNION SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS "
+        f"WHERE CONSTRAINT_SCHEMA = {schema} AND TABLE_NAME = {table} "
+        f"OR UNIQUE_CONSTRAINT_SCHEMA = {schema} AND REFERENCED_TABLE_NAME = {table}"
+    )
+    return None if is_related else f"LOCK TABLES {quote_table(name)} WRITE"
