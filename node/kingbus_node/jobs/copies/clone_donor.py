@@ -15,6 +15,7 @@ from kingbus_node.archive.backups import Backup, BackupStore
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.copies.stored_clone import read_donor
 from kingbus_node.serve.channel import ClientChannel, DisconnectedError, PeerTimeoutError
+from kingbus_node.util import addresses
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.memory_file import create_memory_file
 from kingbus_node.util.pki import issue_ca, key_to_pem, to_pem
@@ -26,6 +27,7 @@ from kingbus_node.wire.handshake import SCRAMBLE_LENGTH, ServerGreeting, TlsRequ
 from kingbus_node.wire.resultset import err_packet, ok_packet
 
 _ANY: Final = ("0.0.0.0", "::")
+_BACKLOG: Final = 128
 _LOGIN_TIMEOUT: Final = 10.0
 _MAX_LOGINS: Final = 64  # at a time. The oldest makes room for a new one, so idle clients keep nobody out
 _MAX_COMMAND: Final = 1 << 16
@@ -53,11 +55,11 @@ class CloneDonor:
         self._channels: dict[ClientChannel, bool] = {}  # oldest first, and whether it has logged in
         listen = listen or Address(local_host, 0)
         try:
-            self._listener = _listen(listen.host, listen.port)
+            self._listener = addresses.listen(listen.host, listen.port, _BACKLOG)
         except OSError as error:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
-            self._listener = _listen(local_host, listen.port)  # the address is forwarded to this machine
+            self._listener = addresses.listen(local_host, listen.port, _BACKLOG)  # the address is forwarded here
         self.address = Address(local_host if listen.host in _ANY else listen.host, self._listener.getsockname()[1])
 
     def __enter__(self) -> Self:
@@ -169,10 +171,6 @@ class CloneDonor:
             channel.send([part])
             self.sent += len(part)
         self.finished = True
-
-
-def _listen(host: str, port: int) -> socket.socket:
-    return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
 
 
 def _one_time_tls() -> ssl.SSLContext:
