@@ -75,6 +75,10 @@ class ArchivedBinlogs:
         if since is not None and (flavor := self._flavor()) is not None:
             start = TargetResolver(self._catalog, flavor, self._newest.last).scan_start(since)
         self.starts_at_oldest = start <= oldest
+        yield from self.read_entries(start)
+
+    def read_entries(self, start: int) -> Iterator[Run | Gap]:
+        """Yield the binlogs from the log entry `start` to the archive's end. Only one reading can go on at a time."""
         parts = self._parts(start)
         self._next = next(parts, None)
         while (part := self._next) is not None:

@@ -1,0 +1,222 @@
+"""The cluster's whole log for an undo: the files that the nodes serve, and before them those that only the archive has.
+
+Nodes purge whole files, oldest first, and the archive has the same names and positions. So the two parts join at the
+start of the nodes' oldest file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import suppress
+from functools import cached_property
+
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.select_archive import open_archive
+from kingbus_node.binlog.commit_time import SECOND
+from kingbus_node.binlog.constants import FIRST_POSITION, EventType, Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.stream import EventBlock, LargeEvent, end_position
+from kingbus_node.binlog.wanted import WantedRanges, WantedSet
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.inversion.transactions import single_events
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget, TargetResolver
+from kingbus_node.jobs.recovery.search.archive import ArchivedBinlogs
+from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
+from kingbus_node.jobs.recovery.search.model import Gap, IncompleteError, Run
+from kingbus_node.store.errors import RestoreError
+
+
+class ClusterLog(ServedBinlogs):
+    """Opens the archive only for what the nodes lack. Also raises CannotUndoError, ConfigError and StoreError."""
+
+    def __init__(self, context: JobContext, cluster: ClusterView) -> None:
+        super().__init__(context.client)
+        self._context, self._cluster = context, cluster
+        self._file: _ArchivedFile | None = None  # the one that was read last
+        self._is_served: dict[str, bool] = {}  # by file
+
+    @cached_property
+    def archive(self) -> ArchiveCatalog:
+        """The archive that this cluster writes."""
+        settings, own = self._context.archive_config.archive, self._cluster.state.metadata.archive
+        if not own or not own.parts:
+            raise OperationError("the cluster has no archive: see docs/tasks/set-up-the-archive.md", Reason.BACKUP)
+        name = own.parts[-1].name
+        if self._context.archive_name not in (None, name):
+            raise OperationError(f"the cluster's archive is {name}. Leave out --archive", Reason.BACKUP)
+        if own.foreign is not None and own.foreign == settings.url:
+            raise OperationError(f"{own.foreign} has another history: see `kingbus archive status`", Reason.BACKUP)
+        return open_archive(settings, name)
+
+    def find(self, gtid: str) -> FilePosition | None:
+        """Return where a transaction starts, or None if the cluster has never had it."""
+        cluster = self._cluster
+        if (start := cluster.binlogs.find(gtid)) is not None:
+            return start
+        wanted = WantedRanges(gtid) if cluster.flavor is Flavor.MARIADB else WantedSet(gtid)
+        executed, purged = str(cluster.executed), str(cluster.state.purged or "")
+        if not wanted.are_outside(executed, purged) or wanted.are_outside(executed, ""):
+            return None
+        first = next(self._read_archive(RestoreTarget(gtid=gtid, before=True)), None)
+        return FilePosition(first.file, first.position) if isinstance(first, Run) else None
+
+    def can_start(self, place: FilePosition) -> bool:
+        """Return whether `read_file` may be tried with a position that the user has typed."""
+        return self._is_purged(place) or self._cluster.binlogs.read_created(place) is not None
+
+    def read_file(self, start: FilePosition) -> Generator[bytes | EventBlock]:
+        """Yield a file's first event, and its events from `start` on. Ascending starts are cheapest."""
+        if not self._is_purged(start):
+            yield from self._cluster.binlogs.read(start)
+            return
+        if self._file is None or not self._file.is_before(start):
+            runs = self._read_archive(RestoreTarget(position=start))
+            head = self._read_archive(RestoreTarget(position=start._replace(offset=FIRST_POSITION)))
+            self._file = _ArchivedFile(start.file, head, runs)
+        yield from self._file.read(start.offset)
+
+    def read(self, since: int | None) -> Iterator[Run | Gap]:
+        if not self._has_archived_files or self._serves_all(since):
+            yield from super().read(since)
+            return
+        archived = ArchivedBinlogs(self._open("binlogs of that time"))
+        for part in self._join(archived.read(since), since):
+            self.starts_at_oldest = archived.starts_at_oldest
+            yield part
+
+    def read_from(self, start: FilePosition, since: int | None) -> Iterator[Run | Gap]:
+        self._is_served.clear()  # the nodes may have purged more
+        if self._is_purged(start):
+            return self._join(self._read_archive(RestoreTarget(position=start)), since)
+        return super().read_from(start, since)
+
+    @property
+    def _has_archived_files(self) -> bool:
+        state = self._cluster.state
+        return state.oldest_file > 1 and bool(state.metadata.archive)
+
+    def _serves_all(self, since: int | None) -> bool:
+        """Return whether the nodes have a file that began before the second of `since`."""
+        second = (since or 0) // SECOND
+        first = next(self._client.binlogs_from(time=max(0, second - 1)), None)
+        return first is not None and first.first_time is not None and first.first_time < second
+
+    def _is_purged(self, place: FilePosition) -> bool:
+        file, state = place.file, self._cluster.state
+        if state.oldest_file == 1 or state.file is None or place.reaches(FilePosition(state.file.name, 0)):
+            return False
+        if file not in self._is_served:
+            self._is_served[file] = next(self._client.binlogs_from(file), None) is not None
+        return not self._is_served[file]
+
+    def _open(self, needed: object) -> ArchiveCatalog:
+        if not self._has_archived_files:
+            raise CannotUndoError(
+                f"the cluster has purged {needed}, or began to read after it, and has not archived it",
+                Obstacle.NOT_IN_BINLOG,
+            )
+        try:
+            return self.archive
+        except (OperationError, RestoreError) as error:
+            problem = f"the cluster has purged {needed}, and its archive cannot be read: {error}"
+            raise CannotUndoError(problem, Obstacle.NOT_IN_BINLOG) from error
+
+    def _read_archive(self, target: RestoreTarget) -> Iterator[Run | Gap]:
+        """Return the archive from exactly where a restore to `target` would stop."""
+        needed, cluster = target.position or target.gtid, self._cluster
+        catalog = self._open(needed)
+        try:
+            resolver = TargetResolver(catalog, cluster.flavor, self._archive_end(), cluster.state.metadata.reset_file)
+            stop = resolver.find(target)
+        except RestoreError as error:
+            raise CannotUndoError(f"the nodes do not have {needed}, and {error}", Obstacle.NOT_IN_BINLOG) from error
+        assert stop is not None
+        if target.position is not None and target.position.offset == FIRST_POSITION:  # a restore keeps the header
+            return ArchivedBinlogs(catalog).read_entries(stop.entry_index - (stop.rest is None))
+        runs = ArchivedBinlogs(catalog).read_entries(stop.entry_index)
+        return runs if stop.rest is None else _begin_at(stop.rest.end_pos, runs)
+
+    def _archive_end(self) -> int:
+        newest = self.archive.newest()
+        return 0 if newest is None else newest.last
+
+    def _join(self, archived: Iterable[Run | Gap], since: int | None) -> Iterator[Run | Gap]:
+        """Yield `archived` up to the nodes' oldest file, and then the nodes' files."""
+        if (name := next(self._cluster.binlogs.files(), None)) is None:
+            yield Gap("the nodes have no binlogs", is_temporary=True)
+            return
+        oldest, end = FilePosition(name, FIRST_POSITION), self._archive_end()
+        for part in archived:
+            if isinstance(part, Run) and FilePosition(part.file, FIRST_POSITION).reaches(oldest):
+                break
+            yield part
+        else:
+            if end + 1 < self._cluster.read_state().first_index:
+                yield Gap(f"the archive ends before {name}, which is the oldest file on the nodes")
+        yield from super().read_from(oldest, since)
+
+
+class _ArchivedFile:
+    """One file, which is read once for many transactions: each new start in the archive would download objects."""
+
+    def __init__(self, name: str, head: Iterator[Run | Gap], runs: Iterator[Run | Gap]) -> None:
+        self._name, self._offset = name, 0  # the events before `_offset` have been read
+        _, _, first = next(self._split(head), (0, 0, None))
+        if not isinstance(first, bytes) or first[4] != EventType.FORMAT_DESCRIPTION:
+            raise CannotUndoError(f"the archive lacks the start of {name}", Obstacle.NOT_IN_BINLOG)
+        self._format, self._events = first, self._split(runs)
+
+    def is_before(self, place: FilePosition) -> bool:
+        return place.file == self._name and self._offset <= place.offset
+
+    def read(self, offset: int) -> Iterator[bytes | EventBlock]:
+        if offset != FIRST_POSITION:
+            yield EventBlock(self._format, [0, len(self._format)])
+        self._offset = offset
+        for start, end, event in self._events:
+            if start < self._offset:  # also the first events of a transaction that was interrupted, and sent again
+                continue
+            self._offset = end
+            try:
+                yield from event.reader.rest() if isinstance(event, LargeEvent) else [EventBlock(event, [0, len(event)])]
+            except IncompleteError:
+                raise BinlogError(f"expected a whole event at {self._name}:{start} in the archive") from None
+
+    def _split(self, runs: Iterator[Run | Gap]) -> Iterator[tuple[int, int, bytes | LargeEvent]]:
+        """Yield the file's events, each after its start and its end."""
+        for run in runs:
+            if isinstance(run, Gap):
+                raise CannotUndoError(f"the archive has a gap in {self._name}: {run.reason}", Obstacle.NOT_IN_BINLOG)
+            if run.file != self._name:
+                return
+            end = run.position
+            with suppress(IncompleteError):
+                for event in single_events(run.chunks):
+                    head, size = (event.head, event.size) if isinstance(event, LargeEvent) else (event, len(event))
+                    end = end_position(head, end + size)
+                    yield end - size, end, event
+
+
+def _begin_at(offset: int, runs: Iterator[Run | Gap]) -> Iterator[Run | Gap]:
+    """Leave out the transactions before `offset`, which is in the first log entry."""
+    first = next(runs, None)
+    if isinstance(first, Run):
+        yield Run(first.file, offset, _skip(offset - first.position, first.chunks))
+    elif first is not None:
+        yield first
+    yield from runs
+
+
+def _skip(count: int, chunks: Iterable[bytes | EventBlock]) -> Iterator[bytes | EventBlock]:
+    for chunk in chunks:
+        if count <= 0:
+            yield chunk
+            continue
+        data = chunk.data if isinstance(chunk, EventBlock) else chunk
+        if count < len(data):
+            yield data[count:]
+        count -= len(data)
