@@ -16,16 +16,16 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.commit_time import application_commit_time
-from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
+from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.invert import MappedTable, RowRun
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import format_checksum
 from kingbus_node.binlog.stream import LargeEvent, end_position
 from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
-from kingbus_node.binlog.wanted import WantedGtids, WantedRanges, WantedSet
-from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.binlog.wanted import WantedGtids
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, TransactionReader, single_events
+from kingbus_node.jobs.recovery.undo.log import ClusterLog
 
 MAX_TRANSACTIONS: Final = 50_000
 MAX_EVENT_BYTES: Final = 24 << 20
@@ -33,14 +33,6 @@ MAX_EVENT_BYTES: Final = 24 << 20
 
 _BATCH_BYTES: Final = 16 << 20
 _DETOUR: Final = 1 << 20  # bytes of other transactions after which the node is asked where the next one is
-
-
-class PurgedTransactionError(CannotUndoError):
-    """A named transaction is older than the binlogs that the cluster serves."""
-
-    def __init__(self, gtid: str) -> None:
-        super().__init__(f"the cluster has purged {gtid}, or began to read after it", Obstacle.NOT_IN_BINLOG)
-        self.gtid = gtid
 
 
 @dataclass(slots=True, eq=False)
@@ -136,19 +128,17 @@ class Mistake(TransactionReader):
         self._file.close()
 
     def read(
-        self, cluster: ClusterView, gtids: WantedGtids, places: Sequence[FilePosition], tick: Callable[[], None]
+        self, log: ClusterLog, gtids: WantedGtids, places: Sequence[FilePosition], tick: Callable[[], None]
     ) -> None:
         """Read the transactions. Raises CannotUndoError if one is missing, BinlogError and OSError."""
         self._tick = tick
         for place in places:
-            if cluster.binlogs.read_created(place) is None or not self._read_from(cluster, place, None):
+            if not log.can_start(place) or not self._read_from(log, place, None):
                 raise _missing(f"no transaction starts at {place} in the cluster's binlogs")
         while str(gtids):
             first = gtids.first()
-            start = cluster.binlogs.find(first)
-            if start is None or not self._read_from(cluster, start, gtids):
-                if _is_purged(cluster, first):
-                    raise PurgedTransactionError(first)
+            start = log.find(first)
+            if start is None or not self._read_from(log, start, gtids):
                 raise _missing(f"the cluster's binlogs do not have {first}")
         self.origins.sort(key=lambda origin: origin.start.order)
 
@@ -193,10 +183,10 @@ class Mistake(TransactionReader):
                     step -= run.rows
                     yield Piece(part, row, step, run), size
 
-    def _read_from(self, cluster: ClusterView, start: FilePosition, gtids: WantedGtids | None) -> bool:
+    def _read_from(self, log: ClusterLog, start: FilePosition, gtids: WantedGtids | None) -> bool:
         """Read the transaction at `start`, and those of `gtids` that follow closely. Return whether it was there."""
         position, detour, has_checksum, is_copying, has_found = start.offset, 0, False, False, False
-        with closing(cluster.binlogs.read(start)) as chunks:
+        with closing(log.read_file(start)) as chunks:
             for event in single_events(chunks):
                 head, size = (event.head, event.size) if isinstance(event, LargeEvent) else (event, len(event))
                 if head[4] == EventType.FORMAT_DESCRIPTION:
@@ -261,12 +251,6 @@ class Mistake(TransactionReader):
         number = self.maps.setdefault(run.table, len(self.maps))
         pickle.dump((number, part.rows, sum(map(sum, sizes)), run.before, run.after, run.hides_cascades), self._file)
         part.rows = part.left = part.rows + run.rows
-
-
-def _is_purged(cluster: ClusterView, gtid: str) -> bool:
-    wanted = WantedRanges(gtid) if cluster.flavor is Flavor.MARIADB else WantedSet(gtid)
-    executed, purged = str(cluster.executed), str(cluster.state.purged or "")
-    return wanted.are_outside(executed, purged) and not wanted.are_outside(executed, "")
 
 
 def _missing(problem: str) -> CannotUndoError:

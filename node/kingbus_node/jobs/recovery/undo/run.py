@@ -27,10 +27,10 @@ from kingbus_node.jobs.recovery.inversion.cascades import cascades_of
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.tables import MatchedTable
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, describe_counts
-from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.undo.conflicts import ConflictFile, SkippedChange, skipped_changes
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, PurgedTransactionError
+from kingbus_node.jobs.recovery.undo.log import ClusterLog
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
@@ -84,6 +84,7 @@ class UndoRun:
     def __init__(self, context: JobContext, request: UndoRequest, session: DbaSession, cluster: ClusterView) -> None:
         self.result = UndoResult(session.address)
         self._context, self._request, self._session, self._cluster = context, request, session, cluster
+        self._log = ClusterLog(context, cluster)
         self._ignores_case = read_variable(session, "lower_case_table_names") != "0"
 
     def run(self, gtids: WantedGtids, places: Sequence[FilePosition]) -> None:
@@ -94,7 +95,7 @@ class UndoRun:
         wait_for_log(session, self._cluster)
         with closing(Mistake(self._request.tables)) as mistake:
             try:
-                mistake.read(self._cluster, gtids, places, session.tick)
+                mistake.read(self._log, gtids, places, session.tick)
                 self._undo(mistake)
             except CannotUndoError as error:
                 raise _with_advice(error, mistake.origins) from error
@@ -114,7 +115,7 @@ class UndoRun:
                 raise OperationError(f"the transactions changed no table that --table names{only}. Check the pattern")
             return
         check_own_writes(session, mistake.origins)
-        since = LogSince(mistake, ServedBinlogs(self._context.client), self._fold)
+        since = LogSince(mistake, self._log, self._fold)
         since.catch_up(session)
         result.rows_undone_before = sum(part.rows - part.left for part in mistake.parts)
         result.undone_by, result.taken_back_by = since.undone_by, since.taken_back_by
@@ -215,7 +216,7 @@ class UndoRun:
 
         def save() -> None:
             file.save(changes())
-            result.saved_to = file.path
+            result.saved_to = Path(self._context.keep_file(file.path))
 
         causes = (change for change in changes() if change.is_cause)
         shown, result.conflict_rows = result.conflict_rows, list(islice(causes, _LISTED))
@@ -272,9 +273,7 @@ def _with_advice(refusal: CannotUndoError, origins: Sequence[Origin]) -> CannotU
     tables = names if 0 < len(names) <= _NAMED_TABLES else ["DATABASE.TABLE"]
     command = ["kingbus", "restore", "--into", "HOST:PORT"]
     command += [word for table in tables for word in ("--table", table)]
-    if isinstance(refusal, PurgedTransactionError):
-        command += ["--before-gtid", refusal.gtid]
-    elif origins and refusal.obstacle is not Obstacle.NOT_IN_BINLOG:
+    if origins and refusal.obstacle is not Obstacle.NOT_IN_BINLOG:
         command += ["--before-gtid" if origins[0].has_gtid else "--until-position", origins[0].name]
     else:
         command += ["--until", "TIME"]
