@@ -54,6 +54,10 @@ class UndoRequest:
     batch_rows: int
     skip_conflicts: bool
     accept_cascades: bool
+    spare: Address | None = None  # a server on which a backup gives the rows that the binlog lacks
+    spare_defaults_file: Path | None = None  # its login, if that is not the source's
+    listen: Address | None = None  # where it reaches this command; None for a free port
+    cache_dir: Path | None = None
 
 
 @dataclass(slots=True)
