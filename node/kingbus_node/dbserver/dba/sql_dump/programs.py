@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from kingbus_node.binlog.tokens import Tokens
 from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.sql_dump.session import LOAD_SETTINGS, DumpSession
@@ -39,6 +40,13 @@ class Program(NamedTuple):
     @property
     def full_name(self) -> str:
         return f"{quote_name(self.database)}.{quote_name(self.name)}"
+
+
+class Trigger(NamedTuple):
+    name: str
+    settings: str  # the SET under which `statement` means what it did
+    statement: str  # for a session that uses its database
+    database_collation: str  # which its variables have
 
 
 def list_programs(session: DumpSession) -> list[Program]:
@@ -84,6 +92,28 @@ def write_program(session: DumpSession, program: Program, database_collation: st
         yield f"{alter}{database_collation};\n"
 
 
+def read_trigger(session: DumpSession, program: Program, table: str) -> Trigger:
+    """Return a trigger as it is created on another `table` of its database. Raises ServerError."""
+    (shown,) = session.table(f"SHOW CREATE TRIGGER {program.full_name}")
+    charset = shown["character_set_client"] or ""
+    text = _in_client_charset(session, program, shown["SQL Original Statement"] or "", charset)
+    tokens = Tokens(text, None, 0, truncated=False)
+    tokens.find("ON")
+    start = tokens.span[0]
+    tokens.name()
+    statement = f"{text[:start]}{_converted(session, quote_name(table), charset)} {text[tokens.span[0] :]}"
+    return Trigger(program.name, _settings(shown), statement, shown["Database Collation"] or "")
+
+
+def _converted(session: DumpSession, text: str, charset: str) -> str:
+    try:
+        printed = text.encode()
+    except UnicodeEncodeError:  # it is not UTF-8, so this server has kept the client's bytes
+        return text
+    converted = session.value(f"SELECT HEX(CONVERT(_utf8mb4 X'{printed.hex()}' USING {quote_name(charset)}))")
+    return bytes.fromhex(converted).decode(errors="surrogateescape")
+
+
 def _in_client_charset(session: DumpSession, program: Program, statement: str, charset: str) -> str:
     """Return a program's statement wholly in the character set of the client that created it.
 
@@ -93,12 +123,7 @@ def _in_client_charset(session: DumpSession, program: Program, statement: str, c
         return statement
 
     def convert(part: re.Match[str]) -> str:
-        try:
-            printed = part[0].encode()
-        except UnicodeEncodeError:  # it is not UTF-8, so this server has kept the client's bytes
-            return part[0]
-        converted = session.value(f"SELECT HEX(CONVERT(_utf8mb4 X'{printed.hex()}' USING {quote_name(charset)}))")
-        return bytes.fromhex(converted).decode(errors="surrogateescape")
+        return _converted(session, part[0], charset)
 
     statement = _HEAD.sub(convert, statement)
     if program.kind == "FUNCTION":
@@ -106,11 +131,14 @@ def _in_client_charset(session: DumpSession, program: Program, statement: str, c
     return _COMMENT.sub(convert, statement, count=1) if program.comment else statement
 
 
+def _settings(shown: Mapping[str, str | None]) -> str:
+    return "SET " + ", ".join(f"{name} = {quote(shown[name] or '')}" for name in _SETTINGS if name in shown)
+
+
 def as_created(statement: str, shown: Mapping[str, str | None]) -> str:
     """Return SQL that runs a statement under the settings in a row of SHOW CREATE."""
-    settings = ", ".join(f"{name} = {quote(shown[name] or '')}" for name in _SETTINGS if name in shown)
     delimiter = ";;"
     while delimiter in statement:
         delimiter += "$"
     # The delimiter has a line of its own, because the statement may end in a comment.
-    return f"SET {settings};\nDELIMITER {delimiter}\n{statement}\n{delimiter}\nDELIMITER ;\n{LOAD_SETTINGS}"
+    return f"{_settings(shown)};\nDELIMITER {delimiter}\n{statement}\n{delimiter}\nDELIMITER ;\n{LOAD_SETTINGS}"

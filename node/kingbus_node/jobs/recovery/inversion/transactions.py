@@ -30,6 +30,7 @@ from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, ColumnType, T
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
 from kingbus_node.jobs.recovery.inversion.maintenance import changes_no_data
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.inversion.removals import Removal, read_removal
 
 _E = EventType
 BETWEEN_TRANSACTIONS: Final = frozenset(
@@ -58,6 +59,9 @@ class Transaction:
     tables: dict[TableName, None] = field(default_factory=dict)  # the wanted ones that it names, in any way
     maps: dict[MappedTable, None] = field(default_factory=dict)  # the ways in which its rows describe those
     is_prepared: bool = False  # by XA PREPARE: a later transaction commits it or rolls it back
+    kinds: set[tuple[ChangeKind, ...]] = field(default_factory=set)  # of each wanted change, as in a `TableChange`
+    has_ddl: bool = False
+    removal: Removal | None = None  # if that is its DDL
 
     @property
     def may_change_data(self) -> bool:
@@ -210,12 +214,15 @@ class TransactionReader(ABC):
             changes = changed_tables(statement)
             named = [change.table for change in changes if change.table != ANY_TABLE]
             transaction.tables |= dict.fromkeys(filter(self._wants, named))
+            transaction.kinds |= {kinds for table, kinds in changes if table == ANY_TABLE or self._wants(table)}
             tables = ", ".join(map(str, named))
             summary = _keywords(statement) + (f" on {tables}" if tables else "")
             transaction.statements[summary] = None
             if any(change.kinds[0] is not ChangeKind.DDL for change in changes):
                 self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
             elif not changes_no_data(statement) and any(map(self._wants, named or [ANY_TABLE])):
+                transaction.has_ddl = True
+                transaction.removal = None if self._begun else read_removal(statement)
                 self._refuse(transaction, Obstacle.DDL, f"is DDL or another statement without row events ({summary})")
         if text in (b"COMMIT", b"ROLLBACK") or not self._begun:
             self._open = None
@@ -228,6 +235,7 @@ class TransactionReader(ABC):
         if not self._wants(name):
             return
         transaction.tables[name] = None
+        transaction.kinds.add((ROW_EVENTS[event[4]],))
         try:
             if definition not in self._tables:
                 self._tables[definition] = MappedTable(definition, TableMap.parse(definition, self._flavor))

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
-from kingbus_node.binlog.changed_tables import ChangeParser, Statement
+from kingbus_node.binlog.changed_tables import ChangeParser, Statement, changed_tables
 from kingbus_node.binlog.filtering.references import merged_tables
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError
@@ -70,17 +70,44 @@ class Dependencies:
 
     def take_rows(self, table: TableName, kind: ChangeKind) -> None:
         """Take account of a change to a table's rows, whose cascades no binlog has."""
+        for parent, child in self._cascades(table, kind, self._cascaded):
+            self._need(child, [parent], Need.CASCADE, checked=True)
+
+    def affected_by_rows(self, table: TableName, kind: ChangeKind) -> set[TableName]:
+        """Return a table, and those to which a change of its rows may cascade in the schema so far."""
+        return {self._fold(table), *(child for _, child in self._cascades(table, kind, set()))}
+
+    def affected_by(self, statement: Statement) -> set[TableName]:
+        """Return the tables of the schema so far that a statement may change, also through triggers, views, routines
+        and foreign keys. A name with None says that its text does not tell.
+        """
+        changes = {self._fold(table): kinds for table, kinds in changed_tables(statement)}
+        rows = {table: kinds for table, kinds in changes.items() if kinds != (ChangeKind.DDL,)}
+        found = {name for name in self.relations if name in changes or name._replace(table=None) in changes}
+        reach = _Reach(self.relations, self._routines, self._fold)
+        try:
+            for text in statement.readings if rows else ():
+                reach.add(rows, SqlText(text, statement))
+        except (NotUnderstoodError, RecursionError):
+            found.add(ANY_TABLE)
+        found.update(*(self.affected_by_rows(table, kind) for table, kinds in reach.written.items() for kind in kinds))
+        return {name for name in found if None in name or (name in self.relations and not self._is_view(name))}
+
+    def _cascades(
+        self, table: TableName, kind: ChangeKind, seen: set[tuple[TableName, ChangeKind]]
+    ) -> Iterator[tuple[TableName, TableName]]:
+        """Yield each parent and child between which a change may cascade. Add the changes to those that were `seen`."""
         waiting = [(self._fold(table), kind)]
         while waiting:
-            if (change := waiting.pop()) in self._cascaded:
+            if (change := waiting.pop()) in seen:
                 continue
-            self._cascaded.add(change)
+            seen.add(change)
             parent, kind = change
             if kind is ChangeKind.UPDATE and parent in self.relations and self.relations[parent].is_versioned:
                 waiting.append((parent, ChangeKind.DELETE))  # which is logged as an update of the row's period
             for child, key in self.keys_to(parent):
                 if kind in key.cascades:
-                    self._need(child, [parent], Need.CASCADE, checked=True)
+                    yield parent, child
                     waiting += [(child, kind), (child, ChangeKind.UPDATE)]
 
     def take_statement(self, statement: Statement, gtid: str) -> None:

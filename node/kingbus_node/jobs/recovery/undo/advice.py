@@ -1,0 +1,75 @@
+"""Tell the user what to do after a refusal."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.foreign_keys import read_foreign_keys
+from kingbus_node.dbserver.facts.tables import read_table
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.util.listing import list_some
+
+_NAMED_TABLES: Final = 20
+_LACKS_ROWS: Final = (Obstacle.STATEMENT, Obstacle.ROW_IMAGE, Obstacle.PARTIAL_JSON, Obstacle.CASCADE)
+
+
+def spare_helps(transaction: Transaction) -> bool:
+    """Return whether a spare server overcomes the transaction's own refusal, if it has one."""
+    if transaction.refusal is None or transaction.removal is not None:
+        return True
+    return transaction.refusal.obstacle in _LACKS_ROWS and not transaction.has_ddl
+
+
+def with_advice(
+    refusal: CannotUndoError,
+    origins: Sequence[Origin],
+    source: DbaSession,
+    arguments: Sequence[str],
+    *,
+    has_spare: bool,
+) -> CannotUndoError:
+    """Add the command that gets the rows from a backup. `arguments`: those of the undo, as the user gave them."""
+    if not origins or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
+        return CannotUndoError(f"cannot undo: {refusal}", refusal.obstacle)
+    tables = list(dict.fromkeys(table for origin in origins for table in origin.transaction.tables))
+    helps = not has_spare and refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL)
+    helps = helps and all(spare_helps(origin.transaction) for origin in origins)
+    with suppress(ServerError):  # which must not hide the refusal
+        tables = list(dict.fromkeys([*tables, *_cascaded_tables(source, origins)]))
+        present = filter(None, (read_table(source, table) for table in tables))
+        helps = helps and all((table.kind, table.engine) == ("BASE TABLE", "InnoDB") for table in present)
+    if helps:
+        command = ["kingbus", "binlogs", "undo", *arguments, "--spare", "HOST:PORT"]
+        where = f" in {list_some(list(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
+        advice = f"To undo it{where} from a backup, with an empty server at HOST:PORT"
+    else:
+        command, advice = _restore(origins[0], tables), "To get the old rows from a backup, on a spare server"
+    return CannotUndoError(f"cannot undo: {refusal}. {advice}: `{shlex.join(command)}`", refusal.obstacle)
+
+
+def _cascaded_tables(source: DbaSession, origins: Sequence[Origin]) -> list[TableName]:
+    """Return the tables to which the source's present foreign keys can pass the transactions' row changes on."""
+    parents = {table for origin in origins if not origin.transaction.has_ddl for table in origin.transaction.tables}
+    found: set[TableName] = set()
+    while parents:
+        keys = read_foreign_keys(source, parents, may_list=source.grants.has("PROCESS"))
+        parents = {key.child for key in keys if key.parent in parents and (key.on_delete or key.on_update)} - found
+        found |= parents
+    return sorted(found)
+
+
+def _restore(first: Origin, tables: Sequence[TableName]) -> list[str]:
+    """Return the command that restores the tables as they were before the transactions."""
+    if len(tables) > _NAMED_TABLES:
+        tables = list(dict.fromkeys(table._replace(table=None) for table in tables))
+    command = ["kingbus", "restore", "--into", "HOST:PORT"]
+    command += [word for table in [*map(str, tables)] or ["DATABASE.TABLE"] for word in ("--table", table)]
+    return [*command, "--before-gtid" if first.has_gtid else "--until-position", first.name]

@@ -1,0 +1,92 @@
+"""Read from the spare server what a TRUNCATE or a DROP takes from a table besides its rows."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.create_table import CreateTable
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.sql_dump.definitions import ExactDefinitions
+from kingbus_node.dbserver.dba.sql_dump.programs import Program, Trigger, read_trigger
+from kingbus_node.dbserver.dba.sql_dump.session import DumpSession
+from kingbus_node.dbserver.dba.sql_dump.tables import read_table as read_dumped_table
+from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
+from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
+from kingbus_node.jobs.recovery.inversion.removals import Removal
+from kingbus_node.util.sql_syntax import unquote
+
+if TYPE_CHECKING:
+    from kingbus_node.jobs.recovery.undo.mistake import Origin
+
+_KEPT_CHARACTERS: Final = 44  # of a table's name, so that its staging table's has at most 64
+
+
+def staging_name(transaction: str, table: TableName) -> TableName:
+    """Return the name under which a dropped table is filled. Later releases must recognise it.
+
+    Table filters, also those of earlier releases, take a name of this form for a shadow table of `table`.
+    """
+    digest = hashlib.sha256("\0".join((transaction, *map(str, table))).encode()).digest()
+    return table._replace(table=f"_{str(table.table)[:_KEPT_CHARACTERS]}_{int.from_bytes(digest[:5]):014}_del")
+
+
+def counter_of(table: CreateTable) -> int:
+    """Return the next value of a table's AUTO_INCREMENT column."""
+    return int("".join(table.option("auto_increment")) or 1)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class LostTable:
+    """A table as it was just before `origin` dropped it, or took rows from it."""
+
+    origin: Origin
+    removal: Removal
+    name: TableName
+    definition: TableDefinition
+    create: CreateTable
+    create_database: str
+    triggers: Sequence[Trigger]  # in the order in which they run, and for the `staging` table
+
+    @property
+    def staging(self) -> TableName:
+        return staging_name(self.origin.name, self.name)
+
+    def create_staging(self, staged: Mapping[TableName, TableName]) -> str:
+        """Return its CREATE TABLE, with the names that it and its parents have in `staged`."""
+        text, words = self.create.text, self.create.words
+        for at in reversed([2, *(at + 1 for at, word in enumerate(words) if word == "references")]):
+            named = words[at : at + 3 : 2] if words[at + 1] == "." else [words[at]]
+            table = TableName(*[self.name.database, *map(unquote, named)][-2:])
+            text = text[: named[0].start] + quote_table(staged.get(table, table)) + text[named[-1].end :]
+        return text
+
+
+def read_lost_tables(spare: DbaSession, origin: Origin, names: Iterable[TableName]) -> list[LostTable]:
+    """Describe those of the tables that exist, before the removal `origin`. Raises OperationError and ServerError."""
+
+    def connect() -> DumpSession:
+        return DumpSession(spare.login.connect(spare.address))
+
+    lost, removal = [], origin.transaction.removal
+    assert removal is not None
+    with closing(connect()) as session:
+        exact = ExactDefinitions(session, connect, spare.observer.note)
+        for name in names:
+            if (definition := read_table(spare, name)) is None:
+                continue
+            database, table = map(str, name)
+            create = CreateTable(exact.statement(read_dumped_table(session, database, table)), {})
+            create_database = session.texts(f"SHOW CREATE DATABASE {quote_name(database)}")[0][1]
+            listed = session.texts(
+                f"SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = {quote(database)} "
+                f"AND EVENT_OBJECT_TABLE = {quote(table)} ORDER BY ACTION_ORDER, TRIGGER_NAME"
+            )
+            staging = str(staging_name(origin.name, name).table)
+            triggers = [read_trigger(session, Program(database, "TRIGGER", one, ""), staging) for (one,) in listed]
+            lost.append(LostTable(origin, removal, name, definition, create, create_database, triggers))
+    return lost
