@@ -41,7 +41,7 @@ _DROP_ORDER = ("admin", "priority", "closed", "version", "user", "server id", "s
 """The columns to drop on a narrow terminal, in this order. After them, columns are dropped from the right."""
 _GAP = 2
 _AFTER_COMMA = re.compile(r",(?=\S)")
-_PLUGIN_COMMAND = re.compile(r"`kingbus (?=(?:candidates|failover|replicas|source|status)\b)")
+_PLUGIN_COMMAND = re.compile(r"`kingbus (?=(?:binlogs|candidates|failover|replicas|restore --into|source|status)\b)")
 _BIDI_CONTROLS = (0x61C, 0x200E, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x206A))
 """Bidirectional controls and Unicode line separators, with which one name could pose as another."""
 _CONTROLS: Mapping[int, str] = {

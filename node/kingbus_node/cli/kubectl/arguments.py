@@ -26,7 +26,7 @@ REPORT: Final = b"\x02"
 _LOCAL_OPTIONS: Final = (
     "config", "directory", "save_dir", "cache_dir", "old_dir", "sql", "file", "command", "url", "token_file", "ca_file",
 )  # fmt: skip
-_SERVER_OPTIONS: Final = ("server", "into", "address", "donor", "against")
+_SERVER_OPTIONS: Final = ("server", "into", "spare", "address", "donor", "against")
 
 
 class Command(NamedTuple):
@@ -41,6 +41,11 @@ class Command(NamedTuple):
         merged = {**self.values, **{name: value for name, value in values.items() if name in self.parameters}}
         return self._replace(values={name: value for name, value in merged.items() if value is not None})
 
+    @property
+    def logs_in(self) -> bool:
+        """Whether it needs the DBA's login. A search does only for the names of columns."""
+        return "defaults_file" in self.parameters and (self.path != ["binlogs", "search"] or "columns" in self.values)
+
     def words(self) -> list[str]:
         """Spell the command, always in the same way."""
         return [*self.path, *(word for name in self.parameters if name in self.values for word in self._spell(name))]
@@ -52,7 +57,7 @@ class Command(NamedTuple):
             yield from [option] if value else []
         else:
             prefix = f"{option}=" if isinstance(parameter, click.Option) else ""
-            yield from (f"{prefix}{one}" for one in (value if parameter.multiple else [value]))
+            yield from (f"{prefix}{one}" for one in (value if isinstance(value, tuple | list) else [value]))
 
     def servers(self) -> list[Address]:
         """Return the servers that it names, beginning with the one that it works on. Raises ValueError."""
@@ -70,7 +75,8 @@ class Command(NamedTuple):
         files = {name: f"{LOGIN_DIR}/{key}" for name, key in LOGIN_FILES.items() if name in self.values}
         times = parse_range(self.values.get("when"), self.values.get("until"))
         when, until = (None if at is None else datetime.fromtimestamp(at).astimezone().isoformat() for at in times)
-        return self.with_values(defaults_file=f"{LOGIN_DIR}/my.cnf").with_values(**files, when=when, until=until)
+        login = f"{LOGIN_DIR}/my.cnf" if self.logs_in else None
+        return self.with_values(**files, when=when, until=until).with_values(defaults_file=login)
 
 
 def parse(words: Sequence[str]) -> Command:

@@ -18,7 +18,8 @@ commands:
   failover off              turn automatic failover off, and update the BinlogCluster
   users add NAME            add a user, and update the BinlogCluster and its Secret; see `users --help`
   passwords rotate --all    change the passwords on the servers and in the Secrets
-  binlogs undo GTID         take a transaction back on the source; `binlogs search` finds it
+  binlogs search            find a transaction; * with --from-archive
+  binlogs undo GTID         take a transaction back on the source; * with --spare, or if the nodes have purged it
   leader show               show the leader; also: transfer [POD]
   source show               show the source; also: stop, start
   source prepare HOST:PORT  prepare the servers, and write the Secrets and the BinlogCluster that -c names
@@ -54,6 +55,7 @@ class Needs(NamedTuple):
     archive: bool = False  # it cannot do without the pods' archive settings. Unless it is a Job, it runs in a pod
     job: bool = False  # it runs as a Job
     fills: bool = False  # only its fill does
+    undoes: bool = False  # it does only if it needs the archive
     client: bool = False  # its Job needs the server's client program
 
 
@@ -64,7 +66,9 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "backup list": Needs(archive=True),
     "backup prune": Needs(archive=True, job=True),
     "backup verify": Needs(archive=True, job=True, client=True),
-    "binlogs undo": Needs(),  # no Job: it asks about what it has found, and saves the conflicts in a file
+    "binlogs search --from-archive": Needs(archive=True, job=True),
+    "binlogs search --column": Needs(),
+    "binlogs undo": Needs(undoes=True),
     "candidates add": Needs(spec=True, node=True, fills=True),
     "candidates retire": Needs(spec=True),
     "failover": Needs(spec=True),
@@ -77,11 +81,11 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "source rejoin --rewind": Needs(node=True, job=True),
     "users": Needs(spec=True),
 }
-"""A row is for a group, a command, or a command with one of its flags."""
+"""A row is for a group, a command, or a command with one of its flags. The first that fits counts."""
 
 
 def find_row(words: Sequence[str]) -> Needs | None:
     """Return what a command line needs, or None if the admin API is enough."""
     names = " ".join(words[:2]), words[0]
     rows = (*(f"{name} {word.partition('=')[0]}" for name in names for word in words if word.startswith("--")), *names)
-    return next((_COMMANDS[row] for row in rows if row in _COMMANDS), None)
+    return next((needs for row, needs in _COMMANDS.items() if row in rows), None)

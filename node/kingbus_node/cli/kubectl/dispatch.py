@@ -15,12 +15,14 @@ import click
 from click.shell_completion import ShellComplete
 
 from kingbus_node.cli import main as kingbus
+from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.cluster import fail, find_cluster, print_error
 from kingbus_node.cli.kubectl.commands import HELP, UNSUPPORTED, Needs, find_row
 from kingbus_node.cli.kubectl.fill import delegate_fill
 from kingbus_node.cli.kubectl.local import run_kingbus, run_on_pod, server_routes
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, run_in_pod
 from kingbus_node.cli.kubectl.switch import switch_source
+from kingbus_node.cli.kubectl.undo import run_undo
 
 _FORWARDED: Final = ("namespace", "context", "kubeconfig", "as")
 
@@ -79,6 +81,8 @@ def _run(arguments: Sequence[str]) -> int:
     forwarded = {name: value for name, value in vars(options).items() if value and name in _FORWARDED}
     kubectl = ["kubectl", *(f"--{name}={value}" for name, value in forwarded.items())]
     needs = find_row(words)
+    if options.manifest and needs and needs.undoes:
+        fail("an undo has no --manifest: its Job needs the plugin, which asks its question and saves its conflicts")
     if options.manifest and not (needs and needs.job):
         fail("--manifest needs a command that runs as a Job: see `kubectl kingbus --help`")
 
@@ -130,19 +134,24 @@ def _run_row(kubectl: Sequence[str], options: argparse.Namespace, needs: Needs, 
     pod = cluster.leader if options.pod == "leader" else options.pod
     if needs.node and "--node" not in given:
         words.append(f"--node={cluster.service}")
+
+    def run_here() -> int:
+        with server_routes(kubectl):
+            edited = cluster.name if needs.spec else None
+            return run_on_pod(kubectl, pod or cluster.any_pod, words, cluster.health, edited)
+
     if not options.local:
         jobs = LongJobs(kubectl, cluster, pod, options.tool_image)
+        if needs.undoes:
+            return run_undo(jobs, words, run_here)
         if needs.fills:
             delegate_fill(kubectl, cluster, jobs, words)
         elif needs.job:
-            if (code := jobs.run(words, needs, prints_manifest=options.manifest)) is not None:
+            if (code := jobs.run(parse(words), needs, prints_manifest=options.manifest)) is not None:
                 return code
         elif needs.archive:
             return run_in_pod(kubectl, pod or cluster.any_pod, words)
-    if needs.archive:
-        return None
-    with server_routes(kubectl):
-        return run_on_pod(kubectl, pod or cluster.any_pod, words, cluster.health, cluster.name if needs.spec else None)
+    return None if needs.archive else run_here()
 
 
 def _commands() -> dict[str, click.Command]:

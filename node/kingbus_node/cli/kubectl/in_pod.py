@@ -9,8 +9,9 @@ from __future__ import annotations
 import argparse
 import io
 import json
+import math
+import secrets
 import sys
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -19,15 +20,19 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from kingbus_node.cli import main as kingbus
-from kingbus_node.cli.job import ADAPT
+from kingbus_node.cli.job import ADAPT, ask
 from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, OUTPUT, REPORT, parse
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
+from kingbus_node.util.waiting import wait_until
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
+    from kingbus_node.jobs.context import JobContext
+
 _POLL_INTERVAL: Final = 0.2
+_ANSWER_TIMEOUT: Final = 3600.0  # seconds; until then, an undo keeps other undos out
 
 
 class _MarkedOutput(io.RawIOBase):
@@ -59,7 +64,7 @@ def main(arguments: Sequence[str]) -> int:
         _report(unreachable=problem)
         return 1
     sys.stdout = io.TextIOWrapper(io.BufferedWriter(_MarkedOutput()), "utf-8", "backslashreplace", line_buffering=True)
-    ADAPT.set(lambda context: replace(context, keep_file=_hand_over))
+    ADAPT.set(_adapt)
     try:
         return int(kingbus(words, prog_name="kubectl kingbus", standalone_mode=False) or 0)
     except click.Abort:
@@ -99,15 +104,29 @@ def _find_reason(error: BaseException) -> str:
     return Reason.BACKUP if isinstance(error, StoreError | OSError) else Reason.OTHER
 
 
+def _adapt(context: JobContext) -> JobContext:
+    return replace(context, keep_file=_hand_over, confirm=_ask if context.confirm is ask else context.confirm)
+
+
 def _hand_over(path: Path) -> str:
     """Wait until the plugin has copied a file, which would end with the pod, and return the name of the copy."""
     click.echo("Waiting until `kubectl kingbus` has copied them from this pod.", err=True)
-    _report(file=str(path))
     receipt = Path(f"{path}.kept")
+    receipt.unlink(missing_ok=True)  # an undo saves its file again when it finds further conflicts
+    _report(file=str(path))
+    return _await_reply(receipt, math.inf)
+
+
+def _ask(question: str) -> bool:
+    """Let the plugin ask the user."""
+    answer = Path(f"answer-{secrets.token_hex(4)}").absolute()
+    _report(question=question, answer=str(answer))
+    return _await_reply(answer, _ANSWER_TIMEOUT) == "yes"
+
+
+def _await_reply(file: Path, seconds: float) -> str:
     with interruptible():
-        while not receipt.exists():
-            time.sleep(_POLL_INTERVAL)
-    return receipt.read_text()
+        return file.read_text() if wait_until(file.exists, seconds, _POLL_INTERVAL) else ""
 
 
 def _report(**fields: str) -> None:

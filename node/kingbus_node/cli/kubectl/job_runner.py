@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import itertools
 import json
 import shlex
 import subprocess
@@ -15,6 +16,7 @@ from typing import Final
 
 import click
 
+from kingbus_node.cli.job import ask
 from kingbus_node.cli.kubectl.arguments import OUTPUT, REPORT
 from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json
@@ -80,8 +82,10 @@ class Ending:
 class JobRunner:
     """The Job of one name. Methods raise click.ClickException."""
 
-    def __init__(self, kubectl: Sequence[str], name: str) -> None:
-        self._kubectl, self.name = kubectl, name
+    def __init__(self, kubectl: Sequence[str], name: str, save_dir: Path = Path(), *, says_yes: bool = False) -> None:
+        """`save_dir` gets the files that the Job saves. With `says_yes`, the user is not asked its question."""
+        self._kubectl, self.name, self._save_dir, self._says_yes = kubectl, name, save_dir, says_yes
+        self._copies: dict[str, Path] = {}  # by the path in the pod
         self._job: Json = {}
         self._seen = 0  # lines of its log
 
@@ -232,6 +236,8 @@ class JobRunner:
                         ending.report |= json.loads(line[1:])
                         if (file := ending.report.pop("file", None)) and not is_final:
                             self._copy(pod, file)
+                        if (question := ending.report.pop("question", None)) and not is_final:
+                            self._answer(pod, ending.report["answer"], question)
                     elif line.startswith(OUTPUT):
                         output(line[1:])
                     else:
@@ -241,22 +247,46 @@ class JobRunner:
                 raise
         return not process.returncode
 
+    def _answer(self, pod: str, reply: str, question: str) -> None:
+        """Put the Job's question to the user, unless an earlier run has done so."""
+        if self._awaits(pod, reply):
+            self._reply(pod, reply, "yes" if self._says_yes or ask(printable(question)) else "no")
+
     def _copy(self, pod: str, file: str) -> None:
-        """Copy a file into the current directory, and let the Job go on, unless an earlier run has done so."""
+        """Copy a file to this machine, and let the Job go on, unless an earlier run has done so."""
         from kingbus_node.store.durable import fsync_directory
 
-        shell = [*self._kubectl, "exec", pod, f"--container={CONTAINER}", "--", "sh", "-ec"]
-        if not subprocess.run([*shell, 'test -e "$0.kept"', file], capture_output=True, check=False).returncode:
+        if not self._awaits(pod, f"{file}.kept"):
             return
-        copy = Path(Path(file).name).absolute()
+        copy = self._copies.setdefault(file, _free_path((self._save_dir / Path(file).name).absolute()))
         try:
             with whole_file(copy) as out:
-                subprocess.run([*shell, 'cat "$0"', file], stdout=out, check=True)
+                subprocess.run(self._shell(pod, 'cat "$0"', file), stdout=out, check=True)
             fsync_directory(copy.parent)  # the Job is about to delete the original
-            receipt = 'printf %s "$1" > "$0.new"; mv "$0.new" "$0.kept"'
-            subprocess.run([*shell, receipt, file, str(copy)], check=True)
         except (OSError, subprocess.CalledProcessError) as error:
             raise KubectlError(f"cannot copy {copy.name} from the Job, which waits for that: {error}") from error
+        self._reply(pod, f"{file}.kept", str(copy))
+
+    def _awaits(self, pod: str, reply: str) -> bool:
+        return bool(self._exec(pod, 'test -e "$0" || echo waiting', reply))
+
+    def _reply(self, pod: str, reply: str, text: str) -> None:
+        self._exec(pod, 'printf %s "$1" > "$0.new"; mv "$0.new" "$0"', reply, text)
+
+    def _exec(self, pod: str, *script: str) -> str:
+        done = subprocess.run(self._shell(pod, *script), capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise KubectlError(f"cannot answer the Job: {printable(done.stderr.strip())}")
+        return done.stdout
+
+    def _shell(self, pod: str, *script: str) -> list[str]:
+        return [*self._kubectl, "exec", pod, f"--container={CONTAINER}", "--", "sh", "-ec", *script]
+
+
+def _free_path(path: Path) -> Path:
+    """Number a name that is taken: a new Job lacks what an earlier run has saved under it."""
+    numbered = (path.with_stem(f"{path.stem}-{number}") for number in itertools.count(2))
+    return next(one for one in itertools.chain([path], numbered) if not one.exists())
 
 
 def _state(pod: Json) -> Json:

@@ -11,6 +11,7 @@ import secrets
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 import click
@@ -58,9 +59,10 @@ class LongJobs:
         self._kubectl, self._cluster, self._pod, self._tool_image = kubectl, cluster, pod, tool_image
         self._backups: Json = cluster.resource["spec"].get("archive", {}).get("backups", {})
 
-    def run(self, words: Sequence[str], needs: Needs, *, prints_manifest: bool) -> int | None:
+    def run(
+        self, command: Command, needs: Needs, *, prints_manifest: bool = False, save_dir: Path = Path()
+    ) -> int | None:
         """Run a command as a Job, and return its exit code. Return None, and say why, if it is to run here."""
-        command = parse(words)
         try:
             require_portable(command, ignores_directory=prints_manifest)
         except CannotStartError as error:
@@ -76,7 +78,7 @@ class LongJobs:
             if prints_manifest:
                 self._print_manifest(command, needs)
                 return 0
-            ending = self._run(command, needs)
+            ending = self._run(command, needs, save_dir)
         except CannotStartError as error:
             if needs.archive or prints_manifest:
                 raise click.ClickException(f"cannot run this as a Job, because {error}") from error
@@ -86,10 +88,18 @@ class LongJobs:
             click.ClickException(ending.report["error"]).show()
         return ending.code
 
-    def _run(self, command: Command, needs: Needs) -> Ending:
-        check_permissions(self._kubectl, has_login="defaults_file" in command.parameters)
-        typed = command.with_values(yes=None, **dict.fromkeys(LOGIN_FILES))
-        runner = self.runner(typed.words())
+    def exists(self, command: Command) -> bool:
+        """Return whether this user has a Job for a command."""
+        name = self._name(_identity(command).words(), self._user)
+        with contextlib.suppress(KubectlError):  # a user who may not see Jobs has started none
+            return bool(call(self._kubectl, "get", "job", name, "--ignore-not-found"))
+        return False
+
+    def _run(self, command: Command, needs: Needs, save_dir: Path) -> Ending:
+        check_permissions(self._kubectl, has_login=command.logs_in)
+        typed = _identity(command)
+        name = self._name(typed.words(), self._user)
+        runner = JobRunner(self._kubectl, name, save_dir, says_yes=bool(command.values.get("yes")))
         if self.is_started(runner, typed.with_values(when=None, until=None).words()):
             runner.announce("Following")
             return runner.follow()
@@ -97,7 +107,7 @@ class LongJobs:
         if not needs.archive and any(path.is_fifo() for path in paths):
             raise CannotStartError("a login comes from a pipe")  # which could not be read again here
         files = {}
-        if "defaults_file" in command.parameters:
+        if command.logs_in:
             with _reading():
                 from kingbus_node.cli.kubectl.login_files import read_files
 
@@ -236,6 +246,11 @@ def require_portable(command: Command, *, ignores_directory: bool = False) -> No
 
             if (config := ClusterDirectory(directory).archive_config()) and config.archive.url:
                 raise CannotStartError(f"the directory {directory} has archive settings")
+
+
+def _identity(command: Command) -> Command:
+    """Return the part of a command by which another run finds its Job."""
+    return command.with_values(yes=None, **dict.fromkeys(LOGIN_FILES))
 
 
 def _confirm(command: Command) -> bool:

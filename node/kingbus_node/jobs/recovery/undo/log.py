@@ -48,7 +48,7 @@ class ClusterLog(ServedBinlogs):
         name = own.parts[-1].name
         if self._context.archive_name not in (None, name):
             raise OperationError(f"the cluster's archive is {name}. Leave out --archive", Reason.BACKUP)
-        if own.foreign is not None and own.foreign == settings.url:
+        if own.foreign is not None:
             raise OperationError(f"{own.foreign} has another history: see `kingbus archive status`", Reason.BACKUP)
         return open_archive(settings, name)
 
@@ -182,7 +182,9 @@ class _ArchivedFile:
                 continue
             self._offset = end
             try:
-                yield from event.reader.rest() if isinstance(event, LargeEvent) else [EventBlock(event, [0, len(event)])]
+                yield from (
+                    event.reader.rest() if isinstance(event, LargeEvent) else [EventBlock(event, [0, len(event)])]
+                )
             except IncompleteError:
                 raise BinlogError(f"expected a whole event at {self._name}:{start} in the archive") from None
 
