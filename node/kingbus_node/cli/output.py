@@ -61,9 +61,14 @@ def printable(value: str, *, lines: bool = False) -> str:
 
 def _as_typed(text: str) -> str:
     """Spell the commands in a message as the user of ``kubectl kingbus`` must type them."""
-    context = click.get_current_context(silent=True) if "`kingbus " in text else None
+    return _PLUGIN_COMMAND.sub(f"`{program()} ", text) if "`kingbus " in text else text
+
+
+def program() -> str:
+    """Return the words with which the user's commands begin."""
+    context = click.get_current_context(silent=True)
     is_plugin = context is not None and context.find_root().info_name == "kubectl kingbus"
-    return _PLUGIN_COMMAND.sub("`kubectl kingbus ", text) if is_plugin else text
+    return "kubectl kingbus" if is_plugin else "kingbus"
 
 
 def as_json(value: object, *, indent: int | None = None) -> str:
