@@ -60,7 +60,9 @@ def test_rds_is_ready_once_it_keeps_binlogs_and_its_outside_replica_goes_on(pool
 
     source.sql("SET sql_log_bin = 0", KEEP_A_WEEK)
     before = executed_gtids(source)
-    assert "keeps its binlogs for 7d" in run_prepare(endpoint.port)
+    output = run_prepare(endpoint.port)
+    assert "keeps its binlogs for 7d" in output
+    assert "--spare" not in output
     assert executed_gtids(source) == before
     assert_nodes_can_read(source)
     with check.log_in(Address("127.0.0.1", endpoint.port), load(CONFIGURATION, {}).source) as connection:
@@ -84,7 +86,10 @@ def test_azure_gets_its_server_parameters_and_is_refused_failover(pool):
     assert state(source)[1] == before[1]
 
     source.sql("SET GLOBAL binlog_expire_logs_seconds = 86400")
-    assert "set binlog_format to ROW in the server parameters" in run_prepare(endpoint.port)
+    source.sql("SET GLOBAL binlog_row_image = MINIMAL, GLOBAL binlog_row_value_options = PARTIAL_JSON")
+    output = run_prepare(endpoint.port)
+    assert "set binlog_format to ROW in the server parameters" in output
+    assert "MIXED and binlog_row_image = MINIMAL and binlog_row_value_options = PARTIAL_JSON, so `kingbus" in output
     assert_nodes_can_read(source)
 
     with CONFIGURATION.open("a") as file:  # `source` is its last section

@@ -35,6 +35,7 @@ from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan, option_fil
 from kingbus_node.jobs.changes.prepare.session_defaults import differing_session_defaults
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
+from kingbus_node.jobs.changes.prepare.undo_format import undo_format_note
 from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount, locked, pins_keys
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
@@ -155,6 +156,8 @@ class _Preparation:
                 refuse_unrelated(server, source, is_listed=server.address in listed or self._reads_cluster(server))
         self._plan_semi_sync(reader, admin, is_new=is_new)
         result = self._without_failover(reader) if admin is None else self._with_failover(reader, admin)
+        if note := undo_format_note(source):
+            self._observer.note_once(note)
         return replace(result, is_running=self._is_running)
 
     def _without_failover(self, reader: NodeAccount) -> PrepareResult:
