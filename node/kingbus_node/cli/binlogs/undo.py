@@ -14,7 +14,7 @@ from kingbus_node.binlog.table_names import TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import ServerAddress, defaults_file_option, table_option
+from kingbus_node.cli.options import FILE, ServerAddress, archive_option, defaults_file_option, table_option
 from kingbus_node.cli.output import Format, output_option, print_data, printable
 
 if TYPE_CHECKING:
@@ -47,6 +47,11 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
     "--batch-rows", metavar="N", type=click.IntRange(1, 50_000), default=10_000, show_default=True,
     help="Undo at most N changed rows in one transaction.",
 )  # fmt: skip
+@click.option(
+    "--config", metavar="FILE", type=FILE,
+    help="A node's configuration file, for its archive settings. By default, those in the cluster's directory.",
+)  # fmt: skip
+@archive_option
 @click.option("--dry-run", is_flag=True, help="Check everything, and print the SQL instead of changing rows.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @output_option
