@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 _PART: Final = r"`(?:[^`]|``)+`|[^`.]+"
 _PATTERN: Final = re.compile(rf"(?:({_PART})\.)?({_PART})")
+_COLUMN_PATTERN: Final = re.compile(rf"(?:((?:{_PART})\.(?:{_PART}))\.)?({_PART})")
 _NEEDS_QUOTES: Final = re.compile(r"[.`*\s]")
 
 
@@ -58,6 +59,35 @@ class TablePattern:
         return (name.database is None or bool(self.database.fullmatch(name.database))) and (
             name.table is None or bool(self.table.fullmatch(name.table))
         )
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnPattern:
+    """A pattern ``column`` or ``database.table.column``, written like a `TablePattern`. Letter case is ignored."""
+
+    text: str
+    table: TablePattern
+    column: re.Pattern[str]
+
+    @classmethod
+    def parse(cls, text: str) -> ColumnPattern:
+        """Raises ValueError."""
+        match = _COLUMN_PATTERN.fullmatch(text)
+        if match is None:
+            raise ValueError(f"{text!r}: expected COLUMN or DATABASE.TABLE.COLUMN. A name with a dot needs backticks")
+        table = TablePattern.parse(match[1] or "*", ignore_case=True)
+        return cls(text, table, re.compile(_regex(match[2]), re.DOTALL | re.IGNORECASE))
+
+    def __str__(self) -> str:
+        return self.text
+
+    def matches(self, table: TableName, column: str) -> bool:
+        return bool(self.column.fullmatch(column)) and self.table.may_match(table)
+
+
+def column_name(table: TableName, column: str) -> str:
+    """Return a column's name as a pattern that matches it."""
+    return f"{table}.{_quoted(column)}"
 
 
 def split_pattern(text: str) -> tuple[str | None, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -64,11 +65,26 @@ def skipped_changes(
                 yield SkippedChange(*names, conflict.kind, key, conflict.detail, piece.row + row, cause, before, after)
 
 
+def count_by_column(ledger: Ledger) -> dict[str, int]:
+    """Return in how many conflicting rows each column was changed again, the most frequent first."""
+    counts: Counter[str] = Counter()
+    for clash, rows in ledger.clashes():
+        counts.update(dict.fromkeys(clash.columns, rows))
+    return dict(counts.most_common())
+
+
+def columns_to_keep(ledger: Ledger) -> list[str]:
+    """Return the columns that are most often in the way of updates that have others to undo, for each table."""
+    found = {clash.table: clash.columns for clash, _ in reversed(ledger.clashes()) if clash.has_rest}
+    return sorted(column for columns in found.values() for column in columns)
+
+
 class ConflictFile:
     """The saved list. Its name depends only on what is to be undone, so a run that continues adds to it."""
 
-    def __init__(self, directory: Path, mistake: Mistake) -> None:
-        digest = hashlib.sha256("".join(part.digest for part in mistake.parts).encode()).hexdigest()[:12]
+    def __init__(self, directory: Path, mistake: Mistake, choice: str = "") -> None:
+        subject = "".join(part.digest for part in mistake.parts) + choice
+        digest = hashlib.sha256(subject.encode(errors="surrogateescape")).hexdigest()[:12]
         self.path = (directory / f"undo-conflicts-{digest}.jsonl").absolute()
         self._left = {(part.origin.name, str(part.table)): part.left for part in mistake.parts}
 

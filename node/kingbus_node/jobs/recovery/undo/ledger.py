@@ -11,6 +11,7 @@ The entries are in a temporary SQLite database, which goes to disk when it outgr
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -20,7 +21,7 @@ from typing import Final, NamedTuple
 _SCHEMA: Final = """
 PRAGMA journal_mode = OFF;
 CREATE TABLE links (step INTEGER PRIMARY KEY, chain INTEGER);
-CREATE TABLE conflicts (chain INTEGER PRIMARY KEY, step INTEGER, kind TEXT, detail TEXT);
+CREATE TABLE conflicts (chain INTEGER PRIMARY KEY, step INTEGER, kind TEXT, detail TEXT, clash TEXT);
 CREATE TABLE moves (rule INTEGER, role INTEGER, value TEXT, step INTEGER, chain INTEGER, delta INTEGER);
 CREATE TABLE counts (rule INTEGER, value TEXT, role INTEGER, rows INTEGER, PRIMARY KEY (rule, value, role));
 CREATE TABLE doubts (rule INTEGER, value TEXT, PRIMARY KEY (rule, value)) WITHOUT ROWID;
@@ -28,8 +29,8 @@ CREATE TABLE tracks (name TEXT PRIMARY KEY, track BLOB) WITHOUT ROWID;
 """
 _HOLDERS: Final = "IFNULL((SELECT rows FROM counts c WHERE c.rule = m.rule AND c.value = m.value AND c.role = 0), 0)"
 _SKIPPED: Final = """
-SELECT chain, step, kind, detail, chain FROM conflicts WHERE chain >= :start AND chain < :stop UNION ALL
-SELECT chain, c.step, kind, detail, l.step FROM links l JOIN conflicts c USING (chain)
+SELECT chain, step, kind, detail, clash, chain FROM conflicts WHERE chain >= :start AND chain < :stop UNION ALL
+SELECT chain, c.step, kind, detail, clash, l.step FROM links l JOIN conflicts c USING (chain)
 WHERE l.step >= :start AND l.step < :stop
 """
 
@@ -48,6 +49,18 @@ class Conflict(NamedTuple):
     step: int  # the one that cannot be undone
     kind: ConflictKind
     detail: str  # the names of columns or of a key, or the server's error
+    clash: str = ""  # for CHANGED, an encoded `Clash`
+
+
+class Clash(NamedTuple):
+    """The columns of a row that were changed again."""
+
+    table: str
+    columns: Sequence[str]  # as DATABASE.TABLE.COLUMN
+    has_rest: bool  # the change is an update, which has other columns to undo
+
+    def encode(self) -> str:
+        return json.dumps(self)
 
 
 class Role(IntEnum):
@@ -94,14 +107,14 @@ class Ledger:
 
     def add_conflict(self, conflict: Conflict) -> None:
         """Skip a chain, unless it is skipped already. `settle` draws the consequences."""
-        if self._db.execute("INSERT OR IGNORE INTO conflicts VALUES (?, ?, ?, ?)", conflict).rowcount:
+        if self._db.execute("INSERT OR IGNORE INTO conflicts VALUES (?, ?, ?, ?, ?)", conflict).rowcount:
             self._db.execute(
                 "INSERT OR IGNORE INTO doubts SELECT rule, value FROM moves WHERE chain = ?", (conflict.chain,)
             )
 
     def add_row_conflict(self, conflict: Conflict) -> None:
         """Like `add_conflict`, but faster, for use before `judge`."""
-        self._db.execute("INSERT OR IGNORE INTO conflicts VALUES (?, ?, ?, ?)", conflict)
+        self._db.execute("INSERT OR IGNORE INTO conflicts VALUES (?, ?, ?, ?, ?)", conflict)
 
     def chain_of(self, step: int) -> int:
         found = self._db.execute("SELECT chain FROM links WHERE step = ?", (step,)).fetchone()
@@ -119,10 +132,15 @@ class Ledger:
         """Return the number of skipped chains."""
         return int(self._db.execute("SELECT COUNT(*) FROM conflicts").fetchone()[0])
 
+    def clashes(self) -> list[tuple[Clash, int]]:
+        """Return each clash with its number of rows, the most frequent first."""
+        rows = self._db.execute("SELECT clash, COUNT(*) FROM conflicts WHERE clash <> '' GROUP BY 1 ORDER BY 2 DESC, 1")
+        return [(Clash(*json.loads(clash)), count) for clash, count in rows]
+
     def skipped(self, steps: range) -> dict[int, Conflict]:
         """Return the conflicts for which some of `steps` are skipped, by step."""
         rows = self._db.execute(_SKIPPED, {"start": steps.start, "stop": steps.stop})
-        return {step: Conflict(chain, cause, ConflictKind(kind), detail) for chain, cause, kind, detail, step in rows}
+        return {step: Conflict(chain, cause, ConflictKind(kind), *rest) for chain, cause, kind, *rest, step in rows}
 
     def count_skipped(self, steps: range) -> int:
         bounds = {"start": steps.start, "stop": steps.stop}

@@ -17,12 +17,14 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 
 from kingbus_node.binlog.invert import MappedTable
+from kingbus_node.binlog.table_names import column_name
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.recovery.inversion.forms import NULL, Forms
 from kingbus_node.jobs.recovery.inversion.lookup import FOR_UPDATE
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.undo.constraints import Constraints, KeyMove
 from kingbus_node.jobs.recovery.undo.groups import Group, Images
-from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger, Role
+from kingbus_node.jobs.recovery.undo.ledger import Clash, Conflict, ConflictKind, Ledger, Role
 from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 
@@ -104,6 +106,8 @@ class Survey:
         table, is_traced = group.table, self._repeated.among(group)
         written = table.with_results(group.changed, group.run.table)
         is_update = group.before is not None and group.after is not None
+        if is_update and any(formula.inputs & table.mixed for formula in table.formulas_of(group.changed)):
+            return np.ones_like(is_traced)
         ends = [
             end for end in self._constraints.ends[table.name] if not is_update or written.intersection(end.positions)
         ]
@@ -141,8 +145,7 @@ class Survey:
                 if row is None:
                     self._ledger.add_row_conflict(Conflict(chain, step, ConflictKind.ROW_GONE, ""))
                 elif changed := self._changed_again(table, change, row):
-                    detail = ", ".join(table.names(changed))
-                    self._ledger.add_row_conflict(Conflict(chain, step, ConflictKind.CHANGED, detail))
+                    self._ledger.add_row_conflict(_clash(table, chain, change, changed))
                 elif before is not None:
                     result = self._merge(table, step, row, before, after)
             if result is not None:
@@ -162,19 +165,26 @@ class Survey:
         assert after is not None
         later = {position for position in table.plain if row[position] != after[position]}
         if before is None:
-            return later
+            return later - table.kept
         # A later time of ON UPDATE CURRENT_TIMESTAMP would be there without the mistake too, so it stays.
-        if clashing := later & (changed - table.stamped or changed):
+        if clashing := later & (changed - table.stamped if table.is_narrowed else changed - table.stamped or changed):
             return clashing
         undone = changed - later
-        stale = [formula for formula in table.formulas_of(undone) if formula.inputs & later]
+        stale = [formula for formula in table.formulas_of(undone) if formula.inputs & (later | table.mixed)]
         if not stale:
             self._assignments[step] = Assignment(table.with_results(undone, mapped))
             return ()
         results = [formula.position for formula in stale]
         is_derived = None not in results and self._session.dialect.derives_columns_of_row_events
         if any(position in table.key for position in results) or (table.may_have_triggers and not is_derived):
-            return later.intersection(position for formula in stale for position in formula.inputs)
+            inputs = {position for formula in stale for position in formula.inputs}
+            if inputs & table.mixed:
+                raise CannotUndoError(
+                    f"a generated column or a CHECK of {table.name} depends on {', '.join(table.names(inputs))}, and "
+                    "the table's key or triggers keep it from being computed again. Choose all of those columns, or none",
+                    Obstacle.GENERATED_COLUMN,
+                )
+            return later & inputs
         self._assignments[step] = Assignment(undone, is_sql=not is_derived)
         return ()
 
@@ -184,7 +194,7 @@ class Survey:
         result = row | {position: before[position] for position in columns if position in before}
         for position, inputs in table.formulas_of(columns):
             if position in result:
-                is_known = all(row[source] == after[source] for source in inputs)
+                is_known = not inputs & table.mixed and all(row[source] == after[source] for source in inputs)
                 result[position] = before[position] if is_known else _UNKNOWN
         return result
 
@@ -217,6 +227,13 @@ class Survey:
                 self._ledger.store_tracks((_track_name(table, key), pickle.dumps(one)) for key, one in tracks.items())
             self._tracks.clear()
             self._has_stored_tracks = True
+
+
+def _clash(table: UndoTable, chain: int, change: _Traced, positions: Collection[int]) -> Conflict:
+    names = table.names(positions)
+    has_rest = change.before is not None and bool(change.changed.difference(positions, table.stamped))
+    clash = Clash(str(table.name), [column_name(table.name, name) for name in names], has_rest)
+    return Conflict(chain, change.step, ConflictKind.CHANGED, ", ".join(names), clash.encode())
 
 
 def _whole_rows(group: Group) -> Iterator[_Traced]:

@@ -47,6 +47,10 @@ class UndoTable:
         # Without the privilege, a server hides triggers and reports no error.
         self.sees_triggers = session.grants.has("TRIGGER", f"{self.name.database}.*")
         self.may_have_triggers = not self.sees_triggers or has_triggers(session, self.name)
+        # `choice` sets these.
+        self.is_narrowed = False  # its updates may have changed more columns than their images show
+        self.kept: frozenset[int] = frozenset()  # the columns that are not chosen
+        self.mixed: frozenset[int] = frozenset()  # those of them that were changed with another input of a formula
 
     def fields_at(self, positions: Iterable[int]) -> list[Field]:
         return [self.fields[position] for position in positions]

@@ -1,0 +1,47 @@
+"""The names of the savepoints in which an undo records its progress. Later releases must recognise them. No I/O.
+
+``kingbus_undo_PART_LEFT`` says that only the first LEFT changes of a part have yet to be undone or skipped.
+``kingbus_undo_PART_LEFT_WORD_BITS`` says that only for a scope. A scope is a set of bits: one for inserts, one for
+deletes, and one for the updates of each column, by its position when it was logged. A wide scope takes several names.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+INSERTS: Final = 1
+DELETES: Final = 2
+WHOLE: Final = -1  # all bits
+
+_WORD: Final = 48  # bits, so that a name has at most 64 characters
+_RECORD: Final = re.compile(
+    rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(\d{1,19})(?:_(\d{1,2})_([0-9a-f]{1,12}))?[`\"]?"
+)
+
+
+def column_scope(position: int) -> int:
+    return 4 << position
+
+
+class ProgressRecord(NamedTuple):
+    digest: str  # of a part
+    left: int
+    scope: int
+
+    @classmethod
+    def parse(cls, statement: bytes) -> ProgressRecord | None:
+        found = _RECORD.fullmatch(statement)
+        if found is None:
+            return None
+        return cls(found[1].decode(), int(found[2]), int(found[4], 16) << _WORD * int(found[3]) if found[3] else WHOLE)
+
+    def names(self) -> Iterator[str]:
+        name = f"kingbus_undo_{self.digest}_{self.left}"
+        if self.scope == WHOLE:
+            yield name
+            return
+        for word, shift in enumerate(range(0, self.scope.bit_length(), _WORD)):
+            if bits := self.scope >> shift & (1 << _WORD) - 1:
+                yield f"{name}_{word}_{bits:x}"
