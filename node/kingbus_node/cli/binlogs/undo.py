@@ -14,7 +14,7 @@ from kingbus_node.binlog.table_names import TablePattern
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import FILE, ServerAddress, archive_option, defaults_file_option, table_option
+from kingbus_node.cli.options import FILE, ServerAddress, archive_option, cache_dir_option, defaults_file_option, table_option
 from kingbus_node.cli.output import Format, output_option, print_data, printable
 
 if TYPE_CHECKING:
@@ -47,6 +47,18 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
     "--batch-rows", metavar="N", type=click.IntRange(1, 50_000), default=10_000, show_default=True,
     help="Undo at most N changed rows in one transaction.",
 )  # fmt: skip
+@click.option(
+    "--spare", type=ServerAddress(),
+    help="An empty server with a binlog, on which a backup gives what the binlog lacks. A dry run uses it too.",
+)  # fmt: skip
+@click.option(
+    "--spare-defaults-file", metavar="FILE", type=FILE, help="The login for the spare server, if not the source's."
+)
+@click.option(
+    "--listen", type=ServerAddress(),
+    help="The address to serve the spare server on. By default, a free port that it can reach.",
+)  # fmt: skip
+@cache_dir_option
 @click.option(
     "--config", metavar="FILE", type=FILE,
     help="A node's configuration file, for its archive settings. By default, those in the cluster's directory.",

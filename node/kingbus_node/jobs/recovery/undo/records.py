@@ -1,8 +1,9 @@
 """The names of the savepoints in which an undo records its progress. Later releases must recognise them. No I/O.
 
 ``kingbus_undo_PART_LEFT`` says that only the first LEFT changes of a part have yet to be undone or skipped.
-``kingbus_undo_PART_LEFT_WORD_BITS`` says that only for a scope. A scope is a set of bits: one for inserts, one for
-deletes, and one for the updates of each column, by its position when it was logged. A wide scope takes several names.
+``kingbus_undo_PART_LEFT_WORD_BITS``, all in hex, says that only for a scope. A scope is a set of bits: one for inserts,
+one for deletes, and one for the updates of each column, by its position when it was logged. A wide scope takes several
+names.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ INSERTS: Final = 1
 DELETES: Final = 2
 WHOLE: Final = -1  # all bits
 
-_WORD: Final = 48  # bits, so that a name has at most 64 characters
+_WORD: Final = 28  # bits, so that a name has at most 64 characters
 _RECORD: Final = re.compile(
-    rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(\d{1,19})(?:_(\d{1,2})_([0-9a-f]{1,12}))?[`\"]?"
+    rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(?:(\d{1,19})|([0-9a-f]{1,16})_([0-9a-f]{1,2})_([0-9a-f]{1,7}))[`\"]?"
 )
 
 
@@ -35,13 +36,14 @@ class ProgressRecord(NamedTuple):
         found = _RECORD.fullmatch(statement)
         if found is None:
             return None
-        return cls(found[1].decode(), int(found[2]), int(found[4], 16) << _WORD * int(found[3]) if found[3] else WHOLE)
+        if found[2]:
+            return cls(found[1].decode(), int(found[2]), WHOLE)
+        return cls(found[1].decode(), int(found[3], 16), int(found[5], 16) << _WORD * int(found[4], 16))
 
     def names(self) -> Iterator[str]:
-        name = f"kingbus_undo_{self.digest}_{self.left}"
         if self.scope == WHOLE:
-            yield name
+            yield f"kingbus_undo_{self.digest}_{self.left}"
             return
         for word, shift in enumerate(range(0, self.scope.bit_length(), _WORD)):
             if bits := self.scope >> shift & (1 << _WORD) - 1:
-                yield f"{name}_{word}_{bits:x}"
+                yield f"kingbus_undo_{self.digest}_{self.left:x}_{word:x}_{bits:x}"

@@ -181,7 +181,7 @@ class Survey:
             if inputs & table.mixed:
                 raise CannotUndoError(
                     f"a generated column or a CHECK of {table.name} depends on {', '.join(table.names(inputs))}, and "
-                    "the table's key or triggers keep it from being computed again. Choose all of those columns, or none",
+                    "the table's key or triggers keep it from being computed again. Choose all of those, or none",
                     Obstacle.GENERATED_COLUMN,
                 )
             return later & inputs
