@@ -15,6 +15,7 @@ from kingbus_node.cli.client import node_options
 from kingbus_node.cli.examples import add_examples
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE
+from kingbus_node.cli.typed import remember_words
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 _MODULES: Final = {
@@ -45,6 +46,10 @@ _MODULES: Final = {
 
 class _LazyGroup(click.Group):
     """A group that imports commands on demand. It escapes control characters in errors, which may quote a server."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        remember_words(ctx, args)
+        return super().parse_args(ctx, args)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted({*super().list_commands(ctx), *_MODULES})
