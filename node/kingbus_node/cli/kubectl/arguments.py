@@ -17,7 +17,12 @@ from kingbus_node.util.addresses import MYSQL_PORT, Address
 CONFIG_DIR: Final = "/etc/kingbus"
 CONFIG: Final = f"{CONFIG_DIR}/config/kingbus.yaml"
 LOGIN_DIR: Final = f"{CONFIG_DIR}/login"
-LOGIN_FILES: Final = {"defaults_file": "my.cnf", "source_defaults_file": "source.cnf", "password_file": "password"}
+LOGIN_FILES: Final = {
+    "defaults_file": "my.cnf",
+    "source_defaults_file": "source.cnf",
+    "spare_defaults_file": "spare.cnf",
+    "password_file": "password",
+}
 """The options whose files go into the Job's Secret, with their keys there."""
 OUTPUT: Final = b"\x01"
 REPORT: Final = b"\x02"

@@ -22,7 +22,10 @@ def read_files(command: Command) -> dict[str, bytes]:
         password = values["password_file"].read_bytes()
     elif command.path == ["replicas", "add"] and directory.exists:
         password = find_account(directory, values.get("user"), None, "").password.encode()
-    return secret_data([Login.read(path) for path in paths], password)
+    files = secret_data([Login.read(path) for path in paths], password)
+    if "spare_defaults_file" in values:
+        files |= _option_files(LOGIN_FILES["spare_defaults_file"], Login.read(values["spare_defaults_file"]))
+    return files
 
 
 def secret_data(logins: Sequence[Login], password: bytes | None) -> dict[str, bytes]:
