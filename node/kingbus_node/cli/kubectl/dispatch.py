@@ -23,6 +23,7 @@ from kingbus_node.cli.kubectl.local import run_kingbus, run_on_pod, server_route
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, run_in_pod
 from kingbus_node.cli.kubectl.switch import switch_source
 from kingbus_node.cli.kubectl.undo import run_undo
+from kingbus_node.cli.typed import TYPED
 
 _FORWARDED: Final = ("namespace", "context", "kubeconfig", "as")
 
@@ -64,6 +65,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def _run(arguments: Sequence[str]) -> int:
+    TYPED.set(arguments)
     options, words = parser().parse_known_args(arguments)
     if not words or words[0] in ("-h", "--help"):
         parser().print_help()

@@ -22,6 +22,7 @@ import click
 from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.job import ADAPT, ask
 from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, OUTPUT, REPORT, parse
+from kingbus_node.cli.typed import TYPED
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
 from kingbus_node.util.waiting import wait_until
@@ -55,6 +56,7 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("--check", action="store_true", help="only check that this release has the command's options")
     parser.add_argument("--reach", action="append", default=[], help="do nothing unless this server accepts a login")
+    parser.add_argument("--typed", type=json.loads, help="the user's words as JSON, which messages may repeat")
     split = arguments.index("--")
     options, words = parser.parse_args(arguments[:split]), arguments[split + 1 :]
     if options.check:
@@ -64,6 +66,7 @@ def main(arguments: Sequence[str]) -> int:
         _report(unreachable=problem)
         return 1
     sys.stdout = io.TextIOWrapper(io.BufferedWriter(_MarkedOutput()), "utf-8", "backslashreplace", line_buffering=True)
+    TYPED.set(options.typed or words)
     ADAPT.set(_adapt)
     try:
         return int(kingbus(words, prog_name="kubectl kingbus", standalone_mode=False) or 0)

@@ -33,6 +33,7 @@ from kingbus_node.cli.kubectl.job_runner import (
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json, build_job
 from kingbus_node.cli.kubectl.port_forward import find_target
 from kingbus_node.cli.options import default_directory
+from kingbus_node.cli.typed import TYPED
 from kingbus_node.util.addresses import Address
 
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
@@ -133,7 +134,8 @@ class LongJobs:
         self._check_release(words)
         # A command that could also run here first tries its logins, because the servers may accept only local ones.
         reached = [] if needs.archive else [*map(str, command.servers()), *self._source()]
-        program = [*_RUNNER, *(f"--reach={server}" for server in dict.fromkeys(reached)), "--"]
+        typed = [f"--typed={json.dumps(TYPED.get())}"] if needs.undoes else []  # earlier pods lack the option
+        program = [*_RUNNER, *typed, *(f"--reach={server}" for server in dict.fromkeys(reached)), "--"]
         secret = f"{runner.name}-{secrets.token_hex(4)}"  # nobody can have prepared a pod that waits for it
         job = self._build(runner.name, command, needs, program, words, secret if files else None)
         if _confirm(command):

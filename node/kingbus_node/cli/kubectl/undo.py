@@ -25,7 +25,7 @@ def run_undo(jobs: LongJobs, words: Sequence[str], run_here: Callable[[], int]) 
     command, has_spare = typed.with_values(save_dir=None, source=None), "spare" in typed.values
 
     def run_job() -> int | None:
-        needs = Needs(archive=True, job=True, client=has_spare)
+        needs = Needs(archive=True, job=True, undoes=True, client=has_spare)
         return jobs.run(command, needs, save_dir=typed.values.get("save_dir", Path()))
 
     if has_spare or jobs.exists(command):  # that Job would hold the undo's lock
