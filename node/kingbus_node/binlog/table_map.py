@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import Final
 
@@ -102,6 +102,7 @@ class Column:
     name: str | None = None
     members: tuple[bytes, ...] = ()  # of an ENUM or a SET, in the column's character set
     width: int = 0  # the bytes of a CHAR or BINARY, whose values are logged without trailing spaces or zeros
+    limit: int = field(default=0, compare=False)  # the most bytes of a VARCHAR or VARBINARY
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -110,6 +111,8 @@ class TableMap:
 
     name: TableName
     columns: tuple[Column, ...]
+    nullable: int = 0  # a bit for each column
+    has_signs: bool = False  # or `Column.unsigned` is only a guess
 
     @classmethod
     @functools.lru_cache(maxsize=16)
@@ -120,13 +123,13 @@ class TableMap:
         types = body.lenenc_bytes()
         metadata = Reader([body.lenenc_bytes()])
         columns = [_column(code, metadata) for code in types]
-        body.read((len(types) + 7) // 8)
+        nullable = body.integer((len(types) + 7) // 8)
         optional: dict[int, bytes] = {}
         while not body.at_end():
-            field = body.integer(1)
-            optional[field] = body.lenenc_bytes()
+            tag = body.integer(1)
+            optional[tag] = body.lenenc_bytes()
         _add_optional(columns, optional, flavor)
-        return cls(name, tuple(columns))
+        return cls(name, tuple(columns), nullable, _SIGNEDNESS in optional)
 
 
 def mapped_name(definition: bytes) -> TableName:
@@ -163,7 +166,7 @@ def _column(code: int, metadata: Reader) -> Column:
         return Column(kind, prefix=4)
     second = metadata.integer(1)
     if kind in _VARCHARS:
-        return Column(kind, prefix=2 if second else 1)
+        return Column(kind, prefix=2 if second else 1, limit=second << 8 | first)
     if kind is _T.BIT:
         return Column(kind, size=second + bool(first), precision=8 * second + first)
     if kind is _T.DECIMAL and 0 < first >= second:
@@ -195,9 +198,9 @@ def _add_optional(columns: list[Column], optional: Mapping[int, bytes], flavor: 
     if _NAMES in optional:
         names = Reader([optional[_NAMES]])
         columns[:] = [replace(column, name=names.lenenc_bytes().decode("utf-8", "replace")) for column in columns]
-    for kind, field in ((_T.ENUM, _ENUM_MEMBERS), (_T.SET, _SET_MEMBERS)):
-        lists = Reader([optional.get(field, b"")])
-        for index in of_types(kind) if field in optional else ():
+    for kind, tag in ((_T.ENUM, _ENUM_MEMBERS), (_T.SET, _SET_MEMBERS)):
+        lists = Reader([optional.get(tag, b"")])
+        for index in of_types(kind) if tag in optional else ():
             members = tuple(lists.lenenc_bytes() for _ in range(lists.lenenc_int()))
             columns[index] = replace(columns[index], members=members)
 

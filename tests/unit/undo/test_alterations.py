@@ -12,7 +12,8 @@ ORDERS = TableName("shop", "orders")
 
 
 def alters(text, fold=str):
-    return altered_tables(Statement(text.encode(), "shop"), [ORDERS], fold) == {ORDERS}
+    found = altered_tables(Statement(text.encode(), "shop"), [ORDERS], fold)
+    return any(alter is None or alter.changes_columns for alter in found.values())
 
 
 @pytest.mark.parametrize(
@@ -58,6 +59,28 @@ def test_statement_alters_the_table(text):
 )
 def test_statement_leaves_the_columns_alone(text):
     assert not alters(text)
+
+
+@pytest.mark.parametrize(
+    "clause",
+    [
+        "DROP PARTITION p",
+        "TRUNCATE PARTITION p",
+        "CONVERT PARTITION p TO TABLE other",
+        "DROP PRIMARY KEY",
+        "ADD PRIMARY KEY (a)",
+        "ADD SYSTEM VERSIONING",
+        "DISCARD TABLESPACE",
+        "RENAME other",
+        "ADD a INT, RENAME TO other",
+        "ADD a INT DEFAULT 1, ALTER a SET DEFAULT 2",
+        "ADD a INT DEFAULT 1 + 1",
+        "ADD a CHAR(2) DEFAULT 'a' 'b'",
+        "CONVERT TO CHARACTER SET binary",
+    ],
+)
+def test_clause_is_no_migration_that_an_undo_follows(clause):
+    assert altered_tables(Statement(f"ALTER TABLE orders {clause}".encode(), "shop"), [ORDERS], str) == {ORDERS: None}
 
 
 def test_case_of_names_matters_as_it_does_to_the_server():

@@ -51,9 +51,11 @@ class MatchedTable:
         searched: Collection[str] = (),
         *,
         compares_json_sizes: bool = True,
+        computes_columns: bool = False,
     ) -> Self:
         """Describe one table, given each way in which events describe it, and the first transaction to do so.
         `searched`: the columns, in lower case, by which rows are looked up, beside those of unique keys.
+        `computes_columns`: the rows will be written with SQL, so that images may lack the generated columns.
 
         Raises CannotUndoError and ServerError.
         """
@@ -62,7 +64,7 @@ class MatchedTable:
         definition = _checked_definition(server, name, transaction)
         columns, indexes = definition.columns, definition.unique_indexes
         # Even with binlog_row_image = FULL, MariaDB may leave out a generated column.
-        optional = [column for column in columns if column.formula and server.dialect.is_mariadb]
+        optional = [column for column in columns if column.formula and (server.dialect.is_mariadb or computes_columns)]
         for described, user in maps.items():
             _check_columns(described, columns, optional, sum(index.is_hash for index in indexes), user)
         searched = {*searched, *(column for index in indexes if index.is_usable for column in index.columns)}
@@ -75,7 +77,7 @@ class MatchedTable:
         }
         index = next((index for index in indexes if index.finds_rows and fields.keys() >= set(index.columns)), None)
         key = [] if index is None else [fields[column] for column in index.columns]
-        uses_time_zone = any(column in optional and not column.is_virtual for column in _local_times(columns))
+        uses_time_zone = any(column in optional and not column.is_virtual for column in local_times(columns))
         return cls(name, definition, list(fields.values()), index.name if index else "", key, uses_time_zone)
 
 
@@ -92,7 +94,7 @@ def _checked_definition(server: Queries, name: TableName, transaction: Transacti
     return table
 
 
-def _local_times(columns: Sequence[TableColumn]) -> list[TableColumn]:
+def local_times(columns: Sequence[TableColumn]) -> list[TableColumn]:
     """Return the TIMESTAMP columns, and those that are computed from one, directly or not."""
     local = [column for column in columns if column.type == "timestamp"]
     for source in local:  # the list grows

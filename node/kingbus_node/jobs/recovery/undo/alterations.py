@@ -1,7 +1,7 @@
-"""Tell the DDL after which a table's old row events no longer fit it. No I/O.
+"""Tell which tables a statement has altered, and whether they have kept their rows. No I/O.
 
 Column types cannot tell that: two columns of one type may have changed places, or an ENUM may have other members.
-Anything that is not recognised counts as an alteration.
+Anything that is not recognised counts as a replacement of the table.
 """
 
 from __future__ import annotations
@@ -10,35 +10,32 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import ChangeParser, Statement
-from kingbus_node.binlog.filtering.references import tokens_of
 from kingbus_node.binlog.table_names import ChangeKind, TableName
-from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
+from kingbus_node.binlog.tokens import NotUnderstoodError
 from kingbus_node.jobs.recovery.inversion.maintenance import changes_no_data
+from kingbus_node.jobs.recovery.undo.migrations.clauses import Alter, AlterParser
 
-_KEYS: Final = ("INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL", "CONSTRAINT", "FOREIGN", "CHECK")
-_OPTIONS: Final = (
-    "ALGORITHM", "LOCK", "AUTO_INCREMENT", "COMMENT", "FORCE", "ROW_FORMAT", "KEY_BLOCK_SIZE", "STATS_AUTO_RECALC",
-    "STATS_PERSISTENT", "STATS_SAMPLE_PAGES", "ENGINE",
-)  # fmt: skip
 _DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "DO")
 
 
-def altered_tables(statement: Statement, tables: Collection[TableName], fold: Callable[[str], str]) -> set[TableName]:
-    """Return those of `tables` that a statement may have dropped, emptied, replaced or given other columns. `fold`
-    returns a name as the server compares it.
+def altered_tables(
+    statement: Statement, tables: Collection[TableName], fold: Callable[[str], str]
+) -> dict[TableName, Alter | None]:
+    """Return those of `tables` that a statement may have altered, each with the way; None if it may have been dropped,
+    emptied or replaced. `fold` returns a name as the server compares it.
     """
-    altered: set[TableName] = set()
+    altered: dict[TableName, Alter | None] = {}
     for text in statement.readings:
         parser = None
         try:
             parser = ChangeParser(text, statement)
             named = [change.table for change in parser.changes() if change.kinds[0] is ChangeKind.DDL]
             found = {table for table in tables if any(_covers(name, table, fold) for name in named)}
-            if found and not changes_no_data(statement) and not _keeps_columns(parser, text, statement):
-                altered |= found
+            if found and not changes_no_data(statement) and not _keeps_table(parser):
+                altered |= dict.fromkeys(found, _read_alter(parser, statement))
         except (NotUnderstoodError, RecursionError):
             if parser is None or parser.verb not in _DML:
-                altered |= {table for table in tables if str(table.table).lower() in text.lower()}
+                altered |= {table: None for table in tables if str(table.table).lower() in text.lower()}
     return altered
 
 
@@ -46,40 +43,15 @@ def _covers(name: TableName, table: TableName, fold: Callable[[str], str]) -> bo
     return all(part is None or fold(part) == fold(own or "") for part, own in zip(name, table, strict=True))
 
 
-def _keeps_columns(parsed: ChangeParser, text: str, statement: Statement) -> bool:
+def _keeps_table(parsed: ChangeParser) -> bool:
     if parsed.kind in ("INDEX", "TRIGGER") or parsed.temporary:
         return True
-    if parsed.kind != "TABLE":
-        return False
-    if parsed.verb == "CREATE":  # MySQL logs it although the table exists
-        return parsed.if_exists and not parsed.replaces
-    if parsed.verb != "ALTER":
-        return False
-    tokens = tokens_of(text, statement)
-    if tokens.find("IGNORE", "TABLE") != "TABLE":  # IGNORE deletes rows that violate a new key
-        return False
-    tokens.skip("IF", "EXISTS")
-    tokens.name()
-    while tokens.token not in ("", ";"):
-        if not _skip_harmless_clause(tokens):
-            return False
-        tokens.skip(",")
-    return True
+    # MySQL logs it although the table exists.
+    return (parsed.verb, parsed.kind) == ("CREATE", "TABLE") and parsed.if_exists and not parsed.replaces
 
 
-def _skip_harmless_clause(tokens: Tokens) -> bool:
-    """Move past a clause of ALTER TABLE, and return whether it leaves all columns and rows as they are."""
-    first = tokens.advance()
-    if first in _OPTIONS:  # options need no commas between them
-        tokens.skip("=")
-        if first != "FORCE":
-            value = tokens.advance()
-            return first != "ENGINE" or value.strip("'\"`").upper() == "INNODB"
-        return True
-    is_harmless = (
-        (first in ("ADD", "DROP", "RENAME") and tokens.token in _KEYS)
-        or (first == "ADD" and tokens.token == "PARTITION")
-        or first in ("ALTER", "ENABLE", "DISABLE")  # a default, a visibility, or the keys of MyISAM
-    )
-    tokens.find(",", consume=False)
-    return is_harmless
+def _read_alter(parsed: ChangeParser, statement: Statement) -> Alter | None:
+    try:
+        return AlterParser(statement).read() if (parsed.verb, parsed.kind) == ("ALTER", "TABLE") else None
+    except NotUnderstoodError:
+        return None

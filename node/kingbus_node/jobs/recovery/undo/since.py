@@ -21,6 +21,7 @@ from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Run
 from kingbus_node.jobs.recovery.search.scanner import Scanner
 from kingbus_node.jobs.recovery.undo.alterations import altered_tables
+from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, part_digest
 
 _SAVEPOINT: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(\d{1,19})[`\"]?")
@@ -53,7 +54,9 @@ class LogSince:
         self._tables = {part.table for part in self._parts.values()}
         self._prepared = [origin for origin in mistake.origins if origin.transaction.is_prepared and origin.parts]
         self._commits: dict[Origin, bool] = {}  # whether each of those that has ended was committed
-        self._alterations: dict[TableName, tuple[FilePosition, str]] = {}  # the last of each table
+        self._alterations: dict[TableName, tuple[FilePosition, str]] = {}  # the last that no old row outlasts
+        self._migrations: dict[TableName, dict[FilePosition, Migration]] = {}  # the others, in order
+        self._handed_over: set[FilePosition] = set()
         self._gap: Gap | None = None
         self._scanner = Scanner(Criteria(kinds=frozenset()), None, self._watch)
 
@@ -74,6 +77,22 @@ class LogSince:
                 if self._scanner.scanned > _QUIET_BYTES:
                     session.observer.progress("Read the binlogs since then", self._scanner.scanned, 0)
 
+    def hand_over(self) -> dict[Part, list[Migration]]:
+        """Return the migrations after each part that is left, if they have changed columns. The caller must convert
+        those rows: `check` refuses only the migrations that are read later.
+        """
+        found = {}
+        for part in self._parts.values():
+            later = self._migrations_after(part)
+            self._handed_over.update(later)
+            if any(alter.changes_columns for _, alter in later.values()):
+                found[part] = list(later.values())
+        return found
+
+    def _migrations_after(self, part: Part) -> dict[FilePosition, Migration]:
+        known = self._migrations.get(part.table, {}) if part.left else {}
+        return {place: migration for place, migration in known.items() if place.reaches(part.origin.start)}
+
     def check(self) -> None:
         """Raise CannotUndoError if the log shows that the changes that are left cannot be undone."""
         if self._gap is not None:
@@ -90,6 +109,10 @@ class LogSince:
             if part.left and place is not None and place.reaches(part.origin.start):
                 reason = f"changed {part.table}, which {name} has since altered, emptied, renamed or dropped"
                 raise part.origin.transaction.cannot_undo(Obstacle.TABLE_CHANGED, reason)
+            for place, (name, alter) in self._migrations_after(part).items():
+                if alter.changes_columns and place not in self._handed_over:
+                    reason = f"changed {part.table}, which {name} has altered meanwhile. Run the command again"
+                    raise part.origin.transaction.cannot_undo(Obstacle.TABLE_CHANGED, reason)
 
     def _watch(self, statement: Statement, name: str, place: FilePosition) -> None:
         if found := _SAVEPOINT.fullmatch(statement.data):
@@ -109,4 +132,8 @@ class LogSince:
                 if origin.xid == found[2] and place.reaches(origin.start):
                     self._commits.setdefault(origin, found[1] == b"COMMIT")
         else:
-            self._alterations |= dict.fromkeys(altered_tables(statement, self._tables, self._fold), (place, name))
+            for table, alter in altered_tables(statement, self._tables, self._fold).items():
+                if alter is None:
+                    self._alterations[table] = place, name
+                else:
+                    self._migrations.setdefault(table, {})[place] = Migration(name, alter)

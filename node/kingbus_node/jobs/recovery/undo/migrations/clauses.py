@@ -1,0 +1,227 @@
+"""Read what an ALTER TABLE does to the columns of a table whose rows it keeps. No I/O."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
+from enum import Enum, auto
+from typing import Final, NamedTuple, TypeAlias
+
+from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.collations import BINARY, codec_of
+from kingbus_node.binlog.table_map import ColumnType
+from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
+from kingbus_node.jobs.recovery.undo.migrations.types import DataType, charset_of, read_type
+from kingbus_node.util.sql_syntax import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, unquote
+
+_KEYS: Final = ("INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL", "CONSTRAINT", "FOREIGN", "CHECK")
+_OPTIONS: Final = (
+    "ALGORITHM", "LOCK", "AUTO_INCREMENT", "COMMENT", "ROW_FORMAT", "KEY_BLOCK_SIZE", "STATS_AUTO_RECALC",
+    "STATS_PERSISTENT", "STATS_SAMPLE_PAGES", "ENGINE", "COMPRESSION", "ENCRYPTION", "ENCRYPTED", "PAGE_COMPRESSED",
+    "PAGE_COMPRESSION_LEVEL", "TABLESPACE", "AVG_ROW_LENGTH", "MAX_ROWS", "MIN_ROWS", "PACK_KEYS", "CHECKSUM",
+)  # fmt: skip
+_CHARSET: Final = ("CHARACTER", "CHARSET", "COLLATE")
+_ENDS: Final = ("", ";", ",", ")")
+_WITHOUT_EFFECT: Final = (
+    "UNIQUE", "VISIBLE", "INVISIBLE", "GENERATED", "ALWAYS", "VIRTUAL", "STORED", "PERSISTENT", "BINARY",
+)  # fmt: skip
+# ORACLE, MAXDB, PAD_CHAR_TO_FULL_LENGTH and EMPTY_STRING_IS_NULL give types or values another meaning.
+_ODD_MODES: Final = 1 << 9 | 1 << 12 | 1 << 31 | 1 << 32
+_NUMBER: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d{1,3})?(?!\w)", re.IGNORECASE | re.ASCII)
+_EMPTY_DOCUMENTS: Final = {"JSON_ARRAY": "[]", "JSON_OBJECT": "{}"}
+
+
+class NoLiteral(Enum):
+    IMPLICIT = auto()  # there is no DEFAULT clause
+    COMPUTED = auto()
+
+
+Default: TypeAlias = Decimal | str | bytes | NoLiteral | None
+
+
+@dataclass(slots=True)
+class Declaration:
+    """A column's definition in a statement."""
+
+    type: DataType
+    default: Default = NoLiteral.IMPLICIT
+    is_generated: bool = False
+    is_counter: bool = False  # AUTO_INCREMENT
+    is_placed: bool = False  # by FIRST or AFTER
+
+
+class Clause(NamedTuple):
+    """A change of one column. Names are in lower case, and all clauses of a statement act at once."""
+
+    old: str  # '' if it is added
+    new: str  # '' if it is dropped
+    declaration: Declaration | None = None
+    is_conditional: bool = False  # by IF EXISTS or IF NOT EXISTS, which MariaDB logs even if they skip the clause
+
+
+@dataclass(slots=True)
+class Alter:
+    clauses: list[Clause] = field(default_factory=list)
+    sets_charset: bool = False  # the table's default
+    converts_to: str = ""  # the character set that all text columns get
+    adds_primary_key: bool = False  # whose columns become NOT NULL
+
+    @property
+    def changes_columns(self) -> bool:
+        return bool(self.clauses or self.converts_to)
+
+
+class AlterParser(Tokens):
+    def __init__(self, statement: Statement) -> None:
+        super().__init__(statement.text, statement.database, statement.sql_mode, truncated=statement.truncated)
+        self._statement, self._alter = statement, Alter()
+        self._escapes = not statement.sql_mode & NO_BACKSLASH_ESCAPES
+        self._new_defaults: set[str] = set()
+
+    def read(self) -> Alter:
+        """Raises NotUnderstoodError unless the statement is known to keep the table and all its rows."""
+        _expect(self.find("IGNORE", "TABLE") == "TABLE")  # IGNORE deletes rows that violate a new key
+        self.skip("IF", "EXISTS")
+        self.name()
+        if self.skip("WAIT"):
+            self.advance()
+        while self.token not in ("", ";"):
+            if not self._read_option():  # options need no commas between them
+                self._read_clause()
+                _expect(self.token in _ENDS)
+            self.skip(",")
+        if self._alter.changes_columns:
+            _expect(not self._statement.error and not self._statement.sql_mode & _ODD_MODES)
+            _expect(self._new_defaults.isdisjoint(clause.new for clause in self._alter.clauses if not clause.old))
+        return self._alter
+
+    def _read_option(self) -> bool:
+        if self.token in _OPTIONS:
+            option = self.advance()
+            self.skip("=")
+            value = unquote(self.advance())
+            _expect(option != "ENGINE" or value.upper() == "INNODB")
+        elif self.token in (*_CHARSET, "CONVERT"):
+            converts = self.skip("CONVERT", "TO")
+            charset, self._alter.sets_charset = self._read_charset(), True
+            _expect(charset != "binary")
+            if converts:
+                _expect(charset != "default")
+                self._alter.converts_to = charset
+        else:
+            return self.skip("DEFAULT", "FORCE", "NOWAIT")
+        return True
+
+    def _read_charset(self) -> str:
+        _expect(self.skip(*_CHARSET))
+        self.skip("SET", "=")
+        return charset_of(self.identifier_or_string())
+
+    def _read_clause(self) -> None:
+        verb = self.advance()
+        if verb == "ALTER":  # a default or a visibility
+            self.skip("COLUMN", "IF", "EXISTS")
+            self._new_defaults.add(self.identifier().lower())
+        elif verb in ("ADD", "DROP", "RENAME") and self.token in _KEYS:
+            self._alter.adds_primary_key |= self.find(",", "PRIMARY", consume=False) == "PRIMARY"
+        elif (verb, self.token) not in (("ADD", "PARTITION"), ("ENABLE", "KEYS"), ("DISABLE", "KEYS")):
+            self._read_columns(verb)
+            return
+        self.find(",", consume=False)
+
+    def _read_columns(self, verb: str) -> None:
+        _expect(self.skip("COLUMN") or verb in ("ADD", "DROP", "MODIFY", "CHANGE"))
+        clauses, is_conditional = self._alter.clauses, self.skip("IF", "NOT", "EXISTS")
+        is_list = self.skip("(")
+        name = self.identifier().lower()
+        if verb == "ADD":
+            clauses.append(Clause("", name, self._read_declaration(), is_conditional))
+            while is_list and self.advance() == ",":
+                clauses.append(Clause("", self.identifier().lower(), self._read_declaration(), is_conditional))
+        elif verb == "DROP":
+            self.skip("RESTRICT", "CASCADE")
+            clauses.append(Clause(name, "", None, is_conditional))
+        else:
+            self.skip("TO")
+            new = name if verb == "MODIFY" else self.identifier().lower()
+            clauses.append(Clause(name, new, None if verb == "RENAME" else self._read_declaration()))
+
+    def _read_declaration(self) -> Declaration:
+        found = Declaration(read_type(self, escapes=self._escapes))
+        # For a TIMESTAMP, that depends on explicit_defaults_for_timestamp.
+        is_nullable, charset = found.type.kind is not ColumnType.TIMESTAMP2, found.type.charset
+        while self.token not in _ENDS:
+            if self.token in _CHARSET:
+                named = self._read_charset()
+                charset = charset or named
+            elif self.skip("NOT", "PRIMARY", "KEY"):
+                self.skip("NULL")
+                is_nullable = False
+            elif self.skip("NULL"):
+                is_nullable = True
+            else:
+                self._read_attribute(found)
+        found.type = replace(found.type, is_nullable=is_nullable, charset=charset)
+        return found
+
+    def _read_attribute(self, found: Declaration) -> None:
+        match word := self.advance():
+            case "DEFAULT":
+                found.default = self._read_default()
+            case "AUTO_INCREMENT":
+                found.is_counter = True
+            case "FIRST":
+                found.is_placed = True
+            case "AS" | "AFTER" | "COMMENT" | "CHECK":
+                found.is_generated |= word == "AS"
+                found.is_placed |= word == "AFTER"
+                self.skip_one()
+            case "ON":
+                _expect(self.skip("UPDATE"))
+                self._read_default()
+            case "REFERENCES":
+                self.find(*_ENDS, "FIRST", "AFTER", consume=False)
+            case _:
+                _expect(word in _WITHOUT_EFFECT)
+                if word == "UNIQUE":
+                    self.skip("KEY")
+
+    def _read_default(self) -> Default:
+        if self.token == "(":
+            self.advance()
+            inner = self._read_default()
+            is_alone = self._text.startswith(")", self.span[0])
+            self.find(")")
+            return inner if is_alone else NoLiteral.COMPUTED
+        if number := _NUMBER.match(self._text, self.span[0]):
+            while self.span[0] < number.end():
+                self.advance()
+            # An exponent makes it a double, which need not have all the digits.
+            return Decimal(repr(float(number[0])) if number[2] else number[0])
+        is_introduced = self.skip("_UTF8MB4", "_UTF8MB3", "_UTF8", "_BINARY", "N")
+        if self.token.startswith("'" if self._statement.sql_mode & ANSI_QUOTES else ("'", '"')):
+            text, collation = unquote(self.advance(), escapes=self._escapes), self._statement.collation
+            is_unicode = codec_of(collation) == "utf_8" and collation != BINARY
+            # A session in utf8mb3 garbles the characters beyond these.
+            return text if text.isascii() or (is_unicode and max(text) < "\ufffd") else NoLiteral.COMPUTED
+        value = NoLiteral.COMPUTED if self.token in _ENDS else self._read_word()
+        return NoLiteral.COMPUTED if is_introduced else value
+
+    def _read_word(self) -> Default:
+        word = self.advance()
+        if word in ("B", "X") and self.token.startswith("'"):
+            word = f"0{word}{unquote(self.advance()).upper()}"
+        if re.fullmatch("0B[01]+|0X[0-9A-F]+", word):
+            bits = len(word[2:]) * (1 if word[1] == "B" else 4)
+            return int(word, 0).to_bytes((bits + 7) // 8, "big")
+        if self.token == "(":
+            is_empty = self._text.startswith("()", self.span[0])
+            self.skip_one()
+            return _EMPTY_DOCUMENTS.get(word, NoLiteral.COMPUTED) if is_empty else NoLiteral.COMPUTED
+        return {"NULL": None, "TRUE": Decimal(1), "FALSE": Decimal(0)}.get(word, NoLiteral.COMPUTED)
+
+
+def _expect(condition: bool) -> None:
+    if not condition:
+        raise NotUnderstoodError

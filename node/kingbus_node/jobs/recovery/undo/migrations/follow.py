@@ -1,0 +1,85 @@
+"""Convert the rows of a mistake that migrations have followed, or refuse it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from kingbus_node.binlog.invert import RowRun
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.tables import has_triggers
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
+from kingbus_node.jobs.recovery.undo.migrations.table import Conversion, PresentTable
+from kingbus_node.jobs.recovery.undo.migrations.values import UncertainError, UnknownDefinitionError
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Part
+from kingbus_node.util.listing import list_some
+
+
+class NeedsOldDefinitionError(CannotUndoError):
+    """A refusal that a spare server can overcome, because it has the table's definition before the migration."""
+
+
+@dataclass(slots=True)
+class Migrated:
+    notes: list[str] = field(default_factory=list)  # for the plan
+    needs_sql: bool = False  # images lack generated columns, which not every server computes for a row event
+
+
+def follow_migrations(
+    session: DbaSession, mistake: Mistake, migrations: Mapping[Part, Sequence[Migration]]
+) -> Migrated:
+    """Give those parts the present columns of their tables. Raises CannotUndoError and ServerError."""
+    result = Migrated()
+    tables: dict[TableName, PresentTable] = {}
+    conversions: dict[tuple[bytes, int, bool], Conversion] = {}
+
+    def conversion_of(part: Part, run: RowRun) -> Conversion:
+        key = run.table.definition, len(migrations[part]), part.columns is None
+        if key not in conversions:
+            is_oldest = part.table not in tables
+            if is_oldest:
+                tables[part.table] = PresentTable(session, part.table)
+            conversions[key] = Conversion(tables[part.table], migrations[part], run.table.map, part.columns)
+            if is_oldest:
+                result.notes += _describe(part.table, migrations[part], conversions[key])
+            if conversions[key].computed and not result.needs_sql:
+                _check_triggers(session, mistake)
+                result.needs_sql = True
+        part.sources = tuple(conversions[key].sources)
+        return conversions[key]
+
+    def convert(part: Part, run: RowRun) -> RowRun:
+        session.tick()
+        try:
+            return conversion_of(part, run).convert(run)
+        except UncertainError as error:
+            lacks_definition = isinstance(error, UnknownDefinitionError) and part.columns is None
+            raise (NeedsOldDefinitionError if lacks_definition else CannotUndoError)(
+                f"{part.origin.name} changed {part.table}, which was altered since by {_names(migrations[part])}: "
+                f"{error}",
+                Obstacle.TABLE_CHANGED,
+            ) from error
+
+    mistake.rewrite(migrations, convert)
+    return result
+
+
+def _check_triggers(session: DbaSession, mistake: Mistake) -> None:
+    for table in sorted({part.table for part in mistake.parts if part.left}):
+        if has_triggers(session, table):
+            raise UncertainError(f"only SQL can compute its generated columns, and would run the triggers of {table}")
+
+
+def _names(migrations: Sequence[Migration]) -> str:
+    return list_some([transaction for transaction, alter in migrations if alter.changes_columns])
+
+
+def _describe(table: TableName, migrations: Sequence[Migration], conversion: Conversion) -> list[str]:
+    lines = [f"{table} was altered since by {_names(migrations)}. Its old rows are converted."]
+    if conversion.added:
+        lines.append(f"  Rows that come back get the default of ADD COLUMN in: {', '.join(conversion.added)}")
+    if conversion.dropped:
+        lines.append(f"  Dropped, and not restored: {', '.join(conversion.dropped)}")
+    return lines

@@ -1,0 +1,224 @@
+"""Convert a table's old row images to its present columns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TypeAlias
+
+import numpy as np
+
+from kingbus_node.binlog.columns import ImageColumns
+from kingbus_node.binlog.invert import MappedTable, RowRun
+from kingbus_node.binlog.table_map import INTEGERS, Column, ColumnType, TableMap
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.tokens import NotUnderstoodError
+from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.facts.tables import read_table
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.recovery.inversion.tables import local_times
+from kingbus_node.jobs.recovery.undo.migrations.clauses import NoLiteral
+from kingbus_node.jobs.recovery.undo.migrations.lineage import UNLOGGED, Lineage, Migration, locate, trace
+from kingbus_node.jobs.recovery.undo.migrations.types import (
+    STRINGS,
+    Charsets,
+    DataType,
+    charset_of,
+    defined_type,
+    logged_type,
+    map_definition,
+)
+from kingbus_node.jobs.recovery.undo.migrations.values import UncertainError, converted, default_value
+
+_Values: TypeAlias = list[bytes | None]
+
+
+class PresentTable:
+    """A table as a server has it now. Raises UncertainError and ServerError."""
+
+    def __init__(self, server: Queries, name: TableName) -> None:
+        definition = read_table(server, name)
+        if definition is None:
+            raise UncertainError("it does not exist now")
+        self.columns, self.charsets = definition.columns, _read_charsets(server)
+        self.is_mariadb = server.dialect.is_mariadb
+        where = f"TABLE_SCHEMA = {quote(name.database or '')} AND TABLE_NAME = {quote(name.table or '')}"
+        self.charset = charset_of(server.value(f"SELECT TABLE_COLLATION FROM information_schema.TABLES WHERE {where}"))
+        self.types = self.types_of(self.columns)
+        self.hidden = sum(index.is_hash for index in definition.unique_indexes)  # columns, after the others
+        mapped = map_definition(name, self.types + [DataType(ColumnType.LONGLONG)] * self.hidden)
+        self.mapped = MappedTable(mapped, TableMap.parse(mapped, server.dialect.flavor))
+        self.layouts = [_layout(column) for column in self.mapped.map.columns]
+        plain = {column.name.lower() for column in self.columns if not column.formula}
+        key = next((set(index.columns) for index in definition.unique_indexes if index.finds_rows), plain)
+        self.key = key if key <= plain else plain  # the columns by which an undo may look for a row
+
+    def types_of(self, columns: Sequence[TableColumn]) -> list[DataType]:
+        types = []
+        for column in columns:
+            try:
+                types.append(defined_type(column, self.charsets))
+            except NotUnderstoodError:
+                raise UncertainError(f"Kingbus cannot convert rows with the type of {column.name}") from None
+        return types
+
+
+class Conversion:
+    """The way from one old form of a table to the present one. Methods raise UncertainError."""
+
+    def __init__(
+        self,
+        table: PresentTable,
+        migrations: Sequence[Migration],
+        old: TableMap,
+        old_columns: Sequence[TableColumn] | None = None,
+    ) -> None:
+        """`migrations`: all since `old`, in order. `old_columns`: the definition behind `old`, if it is known."""
+        self._table, self._old = table, old
+        self._keeps_nulls = not any(alter.adds_primary_key for _, alter in migrations)
+        if old_columns is None:
+            names = [column.name for column in old.columns[: len(old.columns) - table.hidden]]
+            self._old_types = [logged_type(old, place, table.charsets) for place in range(len(names))]
+        else:
+            names, self._old_types = [column.name for column in old_columns], table.types_of(old_columns)
+        lineages = trace([column.name for column in table.columns], table.types, table.charset, migrations)
+        places, present = locate(lineages, names, self._fits), lineages[: len(table.columns)]
+        self.sources = [places.get(lineage) for lineage in present]  # the old position of each column that has one
+        self.dropped = [lineage.old_name for lineage in lineages[len(present) :] if lineage.old_name]
+        changed = [column for column, lineage in zip(table.columns, present, strict=True) if lineage.steps]
+        self.computed = _stale(table, changed)  # the positions of the values that the server must compute again
+        self._stages = [self._stages_of(at, lineage) for at, lineage in enumerate(present)]
+        self._lineages = present
+
+    @property
+    def added(self) -> list[str]:
+        """The new columns that get a default."""
+        pairs = zip(self._table.columns, self.sources, strict=True)
+        return [column.name for column, source in pairs if source is None and not column.formula]
+
+    def convert(self, run: RowRun) -> RowRun:
+        table = self._table
+        if self.computed and any(one.formula and not one.is_virtual for one in local_times(table.columns)):
+            raise UncertainError("a generated column depends on the time zone")
+        end = len(self._old.columns)
+        sources = [*self.sources, *range(end - table.hidden, end)]
+        absent = self.computed.union(at for at, source in enumerate(sources) if source in run.table.absent)
+        mapped, images = replace(table.mapped, absent=absent), [*(run.before or ()), *(run.after or ())]
+        old, columns = ImageColumns(run.table, images), []
+        for at, _ in mapped.columns:
+            source = sources[at]
+            values: _Values = [None] * len(images) if source is None else old.values(source)
+            is_changed = at < len(self._stages) and self._stages[at]
+            columns.append(self._convert_column(at, values, run.rows) if is_changed else values)
+        images = _images(mapped, columns)
+        return run._replace(
+            table=mapped, before=run.before and images[: run.rows], after=run.after and images[-run.rows :]
+        )
+
+    def _convert_column(self, at: int, values: _Values, rows: int) -> _Values:
+        """`values`: one for each row, or for an update those before it and then those after it."""
+        needed = set(values)
+        if len(values) > rows and self._table.columns[at].name.lower() not in self._table.key:
+            # An undo neither compares nor writes what an update has left alone, so NULL can stand in for that.
+            needed = {one for pair in zip(values, values[rows:], strict=False) if pair[0] != pair[1] for one in pair}
+        results = {}
+        for value in set(values):
+            try:
+                results[value] = self._convert_value(at, value)
+            except UncertainError:
+                if value in needed:
+                    raise
+        return [results.get(value) for value in values]
+
+    def _convert_value(self, at: int, value: bytes | None) -> bytes | None:
+        source = self.sources[at]
+        old = None if source is None else self._old_types[source]
+        for (transaction, declaration, _), new in zip(self._lineages[at].steps, self._stages[at], strict=True):
+            try:
+                if old is not None:
+                    value = converted(value, old, new)
+                else:
+                    value = default_value(declaration.default if declaration else NoLiteral.COMPUTED, new)
+                if declaration and (declaration.is_generated or (declaration.is_counter and not any(value or b""))):
+                    raise UncertainError("the server has computed its values")
+            except UncertainError as error:
+                done = f"{'added' if old is None else 'changed'} the column {self._table.columns[at].name}"
+                raise type(error)(f"{transaction} has {done}, and {error}") from None
+            old = new
+        return value
+
+    def _stages_of(self, at: int, lineage: Lineage) -> list[DataType]:
+        """Return the type of a column after each of its steps."""
+        table, source, present = self._table, self.sources[at], self._table.types[at]
+        stages, stage = [], present if source is None else self._old_types[source]
+        for _, declaration, charset in lineage.steps:
+            stage = declaration.type if declaration else stage
+            if stage.kind is ColumnType.JSON and table.is_mariadb:
+                stage = replace(stage, kind=ColumnType.BLOB, length=4, charset="utf8mb4")
+            elif stage.is_text:
+                stage = table.charsets.applied(stage, charset)
+            stages.append(stage)
+        if not stages:
+            return []
+        # The server may have chosen a larger type for a string.
+        if {stage.kind, present.kind}.difference(STRINGS) and _meaning(stage) != _meaning(present):
+            raise UncertainError(f"{UNLOGGED}, such as {table.columns[at].name}")
+        return [*stages[:-1], present]
+
+    def _fits(self, lineage: Lineage, place: int) -> bool:
+        assert lineage.position is not None
+        old, new = self._old_types[place], self._table.types[lineage.position]
+        if lineage.steps:
+            return old.kind in STRINGS or any(step.declaration for step in lineage.steps)
+        return (
+            _layout(self._old.columns[place]) == self._table.layouts[lineage.position]
+            and (old.is_nullable == new.is_nullable or not self._keeps_nulls)
+            and (new.kind not in INTEGERS or old.unsigned in (None, new.unsigned))
+            and (not new.is_text or old.charset in (None, new.charset))
+            and old.members in (None, new.members)
+        )
+
+
+def _read_charsets(server: Queries) -> Charsets:
+    sizes = server.query("SELECT CHARACTER_SET_NAME, MAXLEN FROM information_schema.CHARACTER_SETS")
+    views = ("COLLATIONS", "COLLATION_CHARACTER_SET_APPLICABILITY")  # MariaDB has its newer ids only in the second
+    rows = [row for view in views for row in server.table(f"SELECT * FROM information_schema.{view}")]
+    return Charsets(
+        {charset_of(str(name)): int(str(size)) for name, size in sizes},
+        {int(number): charset_of(str(row["CHARACTER_SET_NAME"])) for row in rows if (number := row.get("ID"))},
+    )
+
+
+def _layout(column: Column) -> tuple[int, ...]:
+    return column.type, column.size, column.prefix, column.precision, column.scale, column.width, column.limit
+
+
+def _meaning(one: DataType) -> tuple[object, ...]:
+    return one.kind, one.length, one.scale, one.unsigned, one.members
+
+
+def _stale(table: PresentTable, changed: Sequence[TableColumn]) -> frozenset[int]:
+    """Return the generated and the hidden columns, if their old values may not hold after a change of some columns."""
+    words = {word for column in table.columns for word in re.findall(r"\w+", column.formula.lower())}
+
+    def may_be_input(name: str) -> bool:  # servers escape or garble other characters when they show an expression
+        return name.lower() in words or not re.fullmatch(r"\w+", name, re.ASCII)
+
+    if not any(column.formula or table.hidden or may_be_input(column.name) for column in changed):
+        return frozenset()
+    plain = (at for at, column in enumerate(table.columns) if not column.formula)
+    return frozenset(range(len(table.layouts))).difference(plain)
+
+
+def _images(mapped: MappedTable, columns: Sequence[_Values]) -> list[bytes]:
+    """Return `mapped.image` for each row, given the values column by column."""
+    nulls = np.packbits([[value is None for value in values] for values in columns], axis=0, bitorder="little")
+    parts = [[bitmap.tobytes() for bitmap in nulls.T]]
+    for (_, column), values in zip(mapped.columns, columns, strict=True):
+        if prefix := column.prefix:
+            parts.append([b"" if one is None else len(one).to_bytes(prefix, "little") + one for one in values])
+        else:
+            parts.append([one or b"" for one in values])
+    return list(map(b"".join, zip(*parts, strict=True)))
