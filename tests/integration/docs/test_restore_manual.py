@@ -7,6 +7,7 @@ from contextlib import closing
 from datetime import datetime
 
 import pytest
+from support.servers.archives import last_gtid
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.manual_shop import ManualShop, ordered_items
@@ -118,18 +119,16 @@ def test_recipes_for_a_time_a_skipped_transaction_and_an_own_dump(accident: Acci
 
 
 @pytest.mark.long(but="mysql")
-def test_dropped_table_and_lost_rows_are_copied_back(accident: Accident) -> None:
+def test_table_is_restored_and_its_dropped_column_filled(accident: Accident) -> None:
     reader, source = accident.reader, accident.source
-    reader.preamble += f"BAD_GTID={accident.mistake}\n"
+    accident.order("größer ✓", "deleted")
+    source.sql("ALTER TABLE shop.orders DROP item")
+    reader.preamble += f"BAD_GTID={last_gtid(source)}\n"
     reader.words["BAD_GTID"] = "$BAD_GTID"  # the output keeps the real one
-    reader.follow(TABLE, "## 1. Restore it into the new server")
-    assert ordered_items(accident.new) == ["in backup", "größer ✓"]
-
-    whole, missing_rows = blocks(TABLE, "## 2. Copy it back")
-    reader.type(missing_rows)
-    assert ordered_items(source) == ["in backup", "größer ✓", "later"]
-    source.sql("DROP TABLE shop.orders")
-    reader.type(whole)
-    assert ordered_items(source) == ["in backup", "größer ✓"]
+    source.sql("DELETE FROM shop.orders ORDER BY id DESC LIMIT 1")
     accident.wait_archived()
-    reader.watch(TABLE, CHECK, until=r" insert +2\b")
+    reader.follow(TABLE, RUN)
+    reader.follow(TABLE, CHECK)
+    assert ordered_items(accident.new) == ["later", "größer ✓", "deleted"]
+    reader.follow(TABLE, "### A dropped column")
+    assert ordered_items(source) == ["later", "größer ✓"]

@@ -35,8 +35,6 @@ class ManualShop:
         if flavor is Flavor.MARIADB:
             self.reader.preamble += 'mysqldump() { mariadb-dump "$@"; }\n'
             self.reader.words["--set-gtid-purged=ON"] = "--master-data --gtid --skip-add-locks --dump-history"
-            self.reader.words["--set-gtid-purged=OFF --skip-triggers"] = "--skip-triggers"
-            self.reader.words["--set-gtid-purged=OFF --skip-add-drop-table"] = "--skip-add-drop-table"
 
     def server(self, name: str) -> Server:
         """Start an empty server that stands for the manual's host `name`."""
