@@ -14,6 +14,7 @@ from kingbus_node.dbserver.facts.foreign_keys import read_foreign_keys
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError
 from kingbus_node.jobs.recovery.undo.mistake import Origin
 from kingbus_node.util.listing import list_some
 
@@ -40,8 +41,8 @@ def with_advice(
     if not origins or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
         return CannotUndoError(f"cannot undo: {refusal}", refusal.obstacle)
     tables = list(dict.fromkeys(table for origin in origins for table in origin.transaction.tables))
-    helps = not has_spare and refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL)
-    helps = helps and all(spare_helps(origin.transaction) for origin in origins)
+    helps = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
+    helps = helps and not has_spare and all(spare_helps(origin.transaction) for origin in origins)
     with suppress(ServerError):  # which must not hide the refusal
         tables = list(dict.fromkeys([*tables, *_cascaded_tables(source, origins)]))
         present = filter(None, (read_table(source, table) for table in tables))
