@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.constants import HEADER_LENGTH, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.stream import MAX_BUFFERED, Reader, unpack_zlib
 from kingbus_node.binlog.table_map import DEFINITION_AT, Column, ColumnType, TableMap
@@ -43,6 +43,8 @@ _VERSION_2: Final = frozenset(
 )
 _COMPRESSED: Final = range(_E.WRITE_ROWS_COMPRESSED_V1, _E.DELETE_ROWS_COMPRESSED + 1)
 _PARTIAL: Final = int(_E.PARTIAL_UPDATE_ROWS)
+_JOINED_BYTES: Final = 256 << 10
+_JOINABLE_SIZES: Final = range(1 << 10, _JOINED_BYTES // 2)
 _MAX_CACHED: Final = 128  # layouts of one image; rows with NULLs at random would each add one
 
 
@@ -84,6 +86,43 @@ def read_rows(table: TableMap, event: Reader, limit: int) -> Iterator[Row]:
 def read_image(columns: Sequence[tuple[int, Column]], image: bytes) -> list[Cell]:
     """Return the whole values of one image, which has these columns. Each comes with its index in the table map."""
     return _read_image(Reader([image]), columns, len(image), frozenset())
+
+
+class RowJoiner:
+    """Joins the row events into which a server has cut a statement. At 8 KiB each, they cost more than their rows."""
+
+    def __init__(self) -> None:
+        self._held = bytearray()
+        self._head = b""  # of the held events, between the header and the rows
+
+    def add(self, event: bytes) -> Iterator[bytes]:
+        """Take any event, and yield those that are complete, in order. A joined one has the header of its first."""
+        if held := self._held:
+            fits = len(held) + len(event) <= _JOINED_BYTES
+            if fits and event[4] == held[4] and event.startswith(self._head, HEADER_LENGTH):
+                held += event[HEADER_LENGTH + len(self._head) :]
+                return
+            self._held = bytearray()
+            yield bytes(held)
+        if start := _joinable_rows_at(event):
+            self._held, self._head = bytearray(event), event[HEADER_LENGTH:start]
+        else:
+            yield event
+
+
+def _joinable_rows_at(event: bytes) -> int:
+    """Return where an event's rows start, if further rows of its statement can be appended to them, or else 0."""
+    code = event[4]
+    if code not in ROW_EVENTS or code in _COMPRESSED or len(event) not in _JOINABLE_SIZES:
+        return 0
+    reader = Reader([event])
+    if reader.read(DEFINITION_AT)[-2] & STATEMENT_END:
+        return 0
+    if code in _VERSION_2:
+        reader.read(reader.integer(2) - 2)
+    reader.read((reader.lenenc_int() + 7) // 8 * (2 if ROW_EVENTS[code] is ChangeKind.UPDATE else 1))
+    rows = len(reader.read_up_to(len(event)))
+    return len(event) - rows if rows else 0  # rows without columns have no bytes by which to count them
 
 
 def _read_start(table: TableMap, event: Reader) -> tuple[int, tuple[bytes, ...]]:

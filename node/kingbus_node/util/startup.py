@@ -64,6 +64,17 @@ def loading_modules() -> Iterator[None]:
         gc.enable()
 
 
+@contextlib.contextmanager
+def collecting_rarely() -> Iterator[None]:
+    """Collect garbage less often, for work on batches of rows. Their many tuples start collections that free none."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(200_000)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+
+
 def raise_open_file_limit() -> None:
     """Raise the open-file limit to the hard limit. The usual soft limit exists for programs that use select(2)."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

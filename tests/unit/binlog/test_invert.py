@@ -10,6 +10,7 @@ from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.columns import ImageColumns
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events, read_run
+from kingbus_node.binlog.rows import STATEMENT_END, RowJoiner
 from kingbus_node.binlog.table_map import DEFINITION_AT, TableMap
 
 DEFINITION = b"\1d\0\1t\0" + b"\2\x03\x0f" + b"\2\x14\0" + b"\2"  # d.t (INT NOT NULL, VARCHAR(20))
@@ -41,6 +42,24 @@ def test_inverse_has_the_swapped_images_newest_first(flavor, pairs, size):
         assert len(inverses) == 1 or sum(change.size for change in inverses) <= size
         found += [(change.before, change.after, change.hides_cascades) for change in inverses]
     assert found == [(after, before, False) for before, after in reversed(pairs)]
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_joined_events_have_the_same_rows_and_a_bounded_size(flavor):
+    images = [TABLE.image({0: key.to_bytes(4, "little"), 1: b"x" * (key % 21)}) for key in range(12_000)]
+    pairs = [(image, other) for other in (None, images[0]) for image in images]
+    changes = [RowChange(TABLE, *pair) for pair in [*((None, image) for image in images[:900]), *pairs]]
+    events = [bytearray(split(both)[1]) for both in inverse_events(changes, flavor, checksum=False, size=8000)]
+    for event in events[:-1]:
+        event[DEFINITION_AT - 2] &= ~STATEMENT_END
+    joiner = RowJoiner()
+    joined = [whole for event in events for whole in joiner.add(bytes(event))]
+    assert len(joined) <= 6 < len(events)
+    assert max(map(len, joined)) <= 256 << 10
+    found = [
+        RowChange(TABLE, one.after, one.before) for event in joined for one in read_run(TABLE, event, flavor).changes()
+    ]
+    assert found == changes[::-1]
 
 
 def test_inverse_lacks_the_columns_that_the_original_lacks():

@@ -27,6 +27,7 @@ _T = ColumnType
 _NUMBERS: Final = (*INTEGERS, _T.YEAR, _T.DECIMAL)
 _BITS: Final = (_T.BIT, _T.ENUM, _T.SET)
 _FLOATS: Final = {_T.FLOAT: "<f", _T.DOUBLE: "<d"}
+_PACKED: Final = {1: "b", 2: "h", 4: "i", 8: "q"}  # signed integers, by size
 _TIMES: Final = (_T.DATE, _T.TIME2, _T.DATETIME2, _T.TIMESTAMP2)
 _COMPRESSED: Final = (_T.BLOB_COMPRESSED, _T.VARCHAR_COMPRESSED)
 _NO_STRINGS: Final = frozenset((*_NUMBERS, *_BITS, *_FLOATS, *_TIMES, _T.JSON))
@@ -90,6 +91,9 @@ class Field(NamedTuple):
         """Return the `form` of each value, several times as fast for the common types."""
         kind, signed, number = self.column.type, not self.column.unsigned, int.from_bytes
         if kind in INTEGERS:
+            if (code := _PACKED.get(self.column.size)) and None not in values:
+                layout = f"<{len(values)}{code if signed else code.upper()}"
+                return list(map(repr, struct.unpack(layout, b"".join(filter(None, values)))))
             return [NULL if data is None else str(number(data, "little", signed=signed)) for data in values]
         if self.is_string and not self.padded_to and kind not in _COMPRESSED:
             return [data.hex().upper() if data and len(data) <= _SHORT else self.form(data) for data in values]

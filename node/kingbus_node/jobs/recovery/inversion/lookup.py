@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import Final
 
 from kingbus_node.binlog.table_map import INTEGERS
@@ -38,8 +38,8 @@ class RowLookup:
         self, session: DbaSession, keys: Collection[Forms], fields: Sequence[Field], lock: str = ""
     ) -> Iterator[Forms]:
         """Yield the `fields` of the rows whose keys equal one of `keys`, as the server compares them."""
-        for condition in self._conditions(keys):
-            yield from _fetch(session, f"SELECT {_line(fields)} FROM {self._source} WHERE {condition}{lock}")
+        select = f"SELECT {_line(fields)} FROM {self._source} WHERE "
+        return chain.from_iterable(_fetch(session, select + condition + lock) for condition in self._conditions(keys))
 
     def count(self, session: DbaSession, keys: Collection[Forms], lock: str = "") -> Counter[Forms]:
         """Return the number of those rows, by one spelling of the key that they have."""
@@ -96,7 +96,9 @@ def in_groups(texts: Iterable[str], count: int) -> Iterator[list[str]]:
 
 
 def _consecutive(numbers: Sequence[int]) -> tuple[list[tuple[int, int]], list[int]]:
-    """Split ascending numbers into ranges without holes, and the rest."""
+    """Split distinct ascending numbers into ranges without holes, and the rest."""
+    if len(numbers) >= _RANGE and numbers[-1] - numbers[0] == len(numbers) - 1:
+        return [(numbers[0], numbers[-1])], []
     breaks = [at for at, (low, high) in enumerate(pairwise(numbers), 1) if low + 1 != high]
     ranges: list[tuple[int, int]] = []
     singles: list[int] = []
@@ -113,11 +115,12 @@ def _line(fields: Sequence[Field]) -> str:
 
 
 def _fetch(session: DbaSession, select: str) -> list[Forms]:
-    """Run a query for lines of forms."""
+    """Run a query for lines that have the same number of forms."""
     result = session.connection.query_raw(select.encode())
-    lines = result.read_short_rows()
-    while result.next_row():
-        lines.append(result.read_value() or b"")
-        lines += result.read_short_rows()
+    rows: list[Forms] = []
+    while result.next_row():  # splits the lines that have arrived, while the server finds more
+        lines = [result.read_value() or b"", *result.read_short_rows()]
+        forms = b",".join(lines).decode().split(",")
+        rows += zip(*[iter(forms)] * (lines[0].count(b",") + 1), strict=True)
     session.tick()
-    return [tuple(line.decode().split(",")) for line in lines]
+    return rows

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
-from itertools import chain
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import chain, islice
+from typing import Final, NamedTuple
 
 from pymysql.constants import ER
 
@@ -29,8 +29,10 @@ from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION
 from kingbus_node.jobs.recovery.undo.survey import Assignment, Survey
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.jobs.recovery.undo.writer import Writer
+from kingbus_node.util.overlap import Overlapped
 
 _ATTEMPTS: Final = 5
+_FORMS_AHEAD: Final = 100_000  # of the next batch, which is in memory beside the current one
 _PAUSE: Final = 0.2  # seconds
 _END_TIMEOUT: Final = 600.0  # seconds
 _LOCK_ERRORS: Final = (ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK)
@@ -46,6 +48,13 @@ _ROLLBACK: Final = "ROLLBACK AND NO CHAIN NO RELEASE"  # whatever completion_typ
 _COMMIT: Final = "COMMIT AND NO CHAIN NO RELEASE"
 
 
+class _Prepared(NamedTuple):
+    """A batch, and the groups of all its pieces."""
+
+    batch: Batch
+    groups: Sequence[Group]
+
+
 class UndoPlan:
     """The steps that are left of a mistake. Methods raise ServerError and OperationError. Call `close` once."""
 
@@ -58,12 +67,11 @@ class UndoPlan:
         writer: Writer,
         batch_rows: int,
     ) -> None:
-        """Find the keys that several steps have."""
         self.tables = tables
         self.steps = sum(part.left for part in mistake.parts)
         self.writer = writer
         self._session, self._mistake, self._constraints, self._batch_rows = session, mistake, constraints, batch_rows
-        self._repeated = RepeatedKeys(self._groups_that_may_repeat())
+        self._repeated = RepeatedKeys(())  # until `check` has found them
         self._unrecorded: dict[Part, int] = {}  # what is left of each part, if no savepoint has said so yet
         # Tracing is ten times slower. Where nothing depends on the values, one batch shows that the server is exact.
         self._must_trace = (
@@ -80,20 +88,44 @@ class UndoPlan:
     def batches(self) -> Iterator[Batch]:
         return self._mistake.batches(self._batch_rows)
 
-    def _groups_that_may_repeat(self) -> Iterator[Group]:
-        names = {name for name, kind in self._mistake.counts() if kind is not ChangeKind.DELETE}
+    def _prepare(self, batch: Batch) -> _Prepared:
+        """Do the work on a batch that needs neither the session nor the ledger. Any thread may call this."""
+        groups = group_pieces(batch.pieces, self.tables)
+        for group in groups:  # which keep what they have computed
+            if group.after is not None:
+                group.after.forms(islice(group.changed.union(group.table.key), _FORMS_AHEAD // len(batch.steps)))
+        return _Prepared(batch, groups)
+
+    def check(self) -> None:
+        """Find the conflicts of all steps, without locking a row. Also raises CannotUndoError."""
+        counts = self._mistake.counts()
+        names = {name for name, kind in counts if kind is not ChangeKind.DELETE}  # in which keys may repeat
+        # A single statement rarely has a key twice. So one pass checks it on that assumption, and tests the assumption.
+        is_simple = len(counts) == len(self.tables) == sum(1 for part in self._mistake.parts if part.left)
+        is_simple = is_simple and not any(table.lookup.is_scan for table in self.tables.values())
+        groups = self._checked_groups() if is_simple else self._groups_of(names)
+        self._repeated = RepeatedKeys(filter(lambda group: group.table.name in names, groups))
+        if self._repeated or not is_simple:
+            self.ledger.close()
+            self.ledger = Ledger(self._constraints.rules)
+            self._wait_for(self._checked_groups())
+        self._wait_for(self.ledger.judge())
+
+    def _groups_of(self, names: Collection[TableName]) -> Iterator[Group]:
         for batch in self.batches() if names else ():
             yield from group_pieces([piece for piece in batch.pieces if piece.part.table in names], self.tables)
             self._session.tick()
 
-    def check(self) -> None:
-        """Find the conflicts of all steps, without locking a row. Also raises CannotUndoError."""
+    def _checked_groups(self) -> Iterator[Group]:
+        """Enter each batch in the ledger, and then yield its groups."""
         survey = self._survey(self.ledger, lock=False)
-        for batch in self.batches():
+        batches = Overlapped(map(self._prepare, self.batches()))
+        for batch, groups in batches:
             self.writer.check_values(batch.pieces)
-            survey.add(group_pieces(batch.pieces, self.tables))
+            with batches.computing_next():
+                survey.add(groups)
             self.report("Checked", batch)
-        self._wait_for(self.ledger.judge())
+            yield from groups
 
     def report(self, what: str, batch: Batch) -> None:
         if len(batch.steps) < self.steps:
@@ -111,15 +143,27 @@ class UndoPlan:
                 for some in in_groups(chain(["START TRANSACTION"], statements, ["COMMIT"]), self._batch_rows):
                     observer.show(address, some)
 
-    def undo(self, batch: Batch, accept_conflicts: Callable[[], None]) -> int:
-        """Undo the steps of a batch that are not skipped, in one transaction, and return their number. Rows may have
-        changed since the check: `accept_conflicts` is called for further conflicts, before anything is changed.
+    def carry_out(self, accept_conflicts: Callable[[], None]) -> Iterator[int]:
+        """Undo the steps that are not skipped, and yield their number after each transaction. Rows may have changed
+        since the check: `accept_conflicts` is called for further conflicts, before their batch changes anything.
         """
-        attempts = 0
+        batches = Overlapped(map(self._prepare, self.batches()))
+        for prepared in batches:
+            if rows := self._undo(prepared, batches, accept_conflicts):
+                yield rows
+            self.report("Undone", prepared.batch)
+
+    def undo(self, batch: Batch, accept_conflicts: Callable[[], None]) -> int:
+        return self._undo(self._prepare(batch), Overlapped(iter(())), accept_conflicts)
+
+    def _undo(self, prepared: _Prepared, following: Overlapped[_Prepared], accept_conflicts: Callable[[], None]) -> int:
+        batch, attempts = prepared.batch, 0
         while True:
-            pieces = batch.without(self.ledger.skipped(batch.steps))
+            skipped = self.ledger.skipped(batch.steps)
+            pieces = batch.without(skipped)
+            groups = group_pieces(pieces, self.tables) if skipped else prepared.groups
             try:
-                conflicts = self._attempt(batch, pieces)
+                conflicts = self._attempt(batch, pieces, groups, following)
             except QueryError as error:
                 attempts += 1
                 self._check_retry(error, attempts)
@@ -142,20 +186,24 @@ class UndoPlan:
             ) from error
         self._session.tick(_PAUSE * attempts)
 
-    def _attempt(self, batch: Batch, pieces: Sequence[Piece]) -> Iterable[Conflict]:
+    def _attempt(
+        self, batch: Batch, pieces: Sequence[Piece], groups: Sequence[Group], following: Overlapped[_Prepared]
+    ) -> Iterable[Conflict]:
         """Lock and check the rows, and commit their undo. Or else roll back, and return the conflicts."""
         self._unrecorded |= {piece.part: piece.row for piece in batch.pieces}
         if not pieces:
             return ()
-        groups = group_pieces(pieces, self.tables)
-        with self._transaction(groups), closing(Ledger(self._constraints.rules)) as ledger:
+        with ExitStack() as overlap, self._transaction(groups), closing(Ledger(self._constraints.rules)) as ledger:
             survey = self._survey(ledger, lock=True)
             assignments = survey.add(groups, trace_all=self._must_trace or not self._has_traced)
             self._wait_for(ledger.judge(self.ledger, batch.steps.start))
             if conflicts := set(ledger.skipped(batch.steps).values()):
                 return conflicts
+            packets = self.writer.packets(pieces, groups, assignments)
+            first = list(islice(packets, 1))  # the server is idle until it has that one
+            overlap.enter_context(following.computing_next())
             try:
-                has_written = self.writer.write(pieces, groups, assignments)
+                has_written = self.writer.write(chain(first, packets))
             except QueryError as error:
                 if error.code not in _REJECTIONS:
                     raise
@@ -194,7 +242,7 @@ class UndoPlan:
                 step, chain_ = single[0].step, self.ledger.chain_of(single[0].step)
                 try:
                     if chain_ not in failed:
-                        self.writer.write(single, group_pieces(single, self.tables), assignments)
+                        self.writer.write(self.writer.packets(single, group_pieces(single, self.tables), assignments))
                 except QueryError as error:
                     if error.code not in _REJECTIONS:
                         return
@@ -227,6 +275,6 @@ class UndoPlan:
     def _survey(self, ledger: Ledger, *, lock: bool) -> Survey:
         return Survey(self._session, self._constraints, self._repeated, ledger, lock=lock)
 
-    def _wait_for(self, work: Iterable[None]) -> None:
+    def _wait_for(self, work: Iterable[object]) -> None:
         for _ in work:
             self._session.tick()

@@ -20,8 +20,7 @@ class RepeatedKeys:
 
     def __init__(self, groups: Iterable[Group]) -> None:
         with tempfile.TemporaryFile(prefix="kingbus-undo-") as file:
-            for group in groups:
-                first, *others = _hashes(group)
+            for first, *others in map(_hashes, groups):  # holds no group while the next one is built
                 file.write(np.concatenate([first, *(other[other != first] for other in others)]).tobytes())
             rounds = file.tell() // (8 * _AT_ONCE) + 1
             found = []
@@ -32,6 +31,9 @@ class RepeatedKeys:
                 hashes.sort()
                 found.append(np.unique(hashes[1:][hashes[1:] == hashes[:-1]]))
         self._hashes = np.sort(np.concatenate(found))
+
+    def __len__(self) -> int:
+        return len(self._hashes)
 
     def among(self, group: Group) -> Bools:
         """Return for each change of a group whether another change has one of its keys."""

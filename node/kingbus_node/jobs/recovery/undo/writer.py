@@ -7,7 +7,8 @@ An account that may not run them, as on a provider's server, uses SQL instead, i
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
 from typing import Final, TypeAlias
@@ -100,10 +101,10 @@ class Writer:
             for change in piece.run.changes() if table.documents else ():
                 check_spelling(table, change)
 
-    def write(self, pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]) -> bool:
-        """Undo pieces, newest first, in the open transaction. Return whether that has changed a row."""
+    def write(self, packets: Iterable[Sequence[str]]) -> bool:
+        """Run `packets` in the open transaction. Return whether that has changed a row."""
         has_written = False
-        for statements in self._packets(pieces, groups, assignments):
+        for statements in packets:
             self._session.run(*statements)
             self._session.tick()
             has_written = True
@@ -112,17 +113,17 @@ class Writer:
         return has_written
 
     def readable(self, pieces: Sequence[Piece], assignments: Mapping[int, Assignment]) -> Iterator[str]:
-        """Yield SQL that has the effect of `write`, except that it runs triggers."""
+        """Yield SQL that has the effect of `packets`, except that it runs triggers."""
         for piece in pieces:
             for step, change in reversed(list(zip(piece.steps, piece.run.changes(), strict=True))):
                 columns = assignments[step].columns if step in assignments else None
                 if statement := inverse_sql(self._tables[piece.part.table], change, columns):
                     yield statement
 
-    def _packets(
+    def packets(
         self, pieces: Sequence[Piece], groups: Sequence[Group], assignments: Mapping[int, Assignment]
     ) -> Iterator[list[str]]:
-        """Yield the statements that can be sent together."""
+        """Yield the statements that undo pieces, newest first, in lists that can be sent together."""
         if self._inverter is None:
             yield from in_groups(self.readable(pieces, assignments), _STATEMENTS_AT_ONCE)
             return
@@ -158,7 +159,7 @@ class _Updates:
         assert group.before is not None
         assert group.after is not None
         self._table, mapped = group.table, group.run.table
-        self._rows = {step: row for row, step in enumerate(group.steps)}
+        self._steps = group.steps
         self._finder = mapped if self._table.lookup.is_scan else mapped.only(self._table.key)
         self._keys = group.after.columns.images(position for position, _ in self._finder.columns)
         # A row that needs no tracing has all of these as its update left them, whether that changed them or not.
@@ -167,7 +168,7 @@ class _Updates:
         self._values = group.before.columns.images(self._columns) if self._columns else []
 
     def writes(self, piece: Piece, assignments: Mapping[int, Assignment]) -> Iterator[_Write]:
-        first, usual = self._rows[piece.step], Assignment(self._columns)
+        first, usual = bisect_left(self._steps, piece.step), Assignment(self._columns)
         if not assignments or all(assignments.get(step, usual) == usual for step in piece.steps):
             rows = slice(first, first + piece.run.rows)
             if self._columns:
