@@ -23,7 +23,7 @@ from kingbus_node.binlog.constants import (
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription, MariadbGtidEvent, gtid_text
 from kingbus_node.binlog.invert import MappedTable, PartialJsonError, RowChange, RowRun, read_run
-from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
+from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter, RowJoiner
 from kingbus_node.binlog.statement_kind import statement_kind
 from kingbus_node.binlog.stream import EventBlock, LargeEvent, Reader, split_events, unpack_payload
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, ColumnType, TableMap, mapped_name
@@ -110,6 +110,7 @@ class TransactionReader(ABC):
         self._begun = False  # the open transaction needs a commit, and does not end with its first statement
         self._definitions: dict[bytes, bytes] = {}  # by table id
         self._tables: dict[bytes, MappedTable] = {}  # by definition
+        self._joiner = RowJoiner()
 
     @abstractmethod
     def _keep(self, transaction: Transaction, run: RowRun) -> None:
@@ -148,7 +149,8 @@ class TransactionReader(ABC):
             self._start(gtid_text(event, self._checksum) or "")
             self._begun = code == _E.MARIADB_GTID and not MariadbGtidEvent.parse(event, self._checksum).standalone
         else:
-            self._add_content(event[:-CHECKSUM_LENGTH] if self._checksum else event)
+            for joined in self._joiner.add(event[:-CHECKSUM_LENGTH] if self._checksum else event):
+                self._add_content(joined)
 
     def _whole(self, item: bytes | LargeEvent, trailer: int) -> bytes:
         """Return an event's bytes. One that is too large for that is dealt with here, and gives none."""
