@@ -23,20 +23,20 @@ class Transaction:
     """A transaction, known by its GTID event. The header of its file need not be known."""
 
     def __init__(self, event: bytes) -> None:
-        self._event = event
+        self.event = event
 
     @cached_property
     def has_checksums(self) -> bool:
-        return has_valid_crc(self._event)
+        return has_valid_crc(self.event)
 
     @cached_property
     def gtid(self) -> str:
         """Its GTID; '' if it has none."""
-        return gtid_text(self._event, self.has_checksums) or ""
+        return gtid_text(self.event, self.has_checksums) or ""
 
     @property
     def flavor(self) -> Flavor:
-        return Flavor.MARIADB if self._event[4] == EventType.MARIADB_GTID else Flavor.MYSQL
+        return Flavor.MARIADB if self.event[4] == EventType.MARIADB_GTID else Flavor.MYSQL
 
 
 class LoggedEvent(NamedTuple):

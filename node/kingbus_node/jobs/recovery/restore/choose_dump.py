@@ -37,6 +37,7 @@ def choose_dump(
     *,
     accept_partial: bool,
     clone_login: Login | None,
+    offers_files: bool = True,
 ) -> tuple[SqlDump | StoredClone, ReplayStart]:
     """Return the `wanted` backup, or the newest one that has none of the `skipped` GTIDs and leads to the target, and
     the start of its replay: for a clone, the earliest possible. For `clone_login`, see `choose_backup`. Raises
@@ -69,7 +70,9 @@ def choose_dump(
         return _start(restore, with_abandoned(backup.at_least, restore.state), f"backup {item.id}", skipped)
 
     if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
-    if not restore.state.metadata.by_position:
+    if not offers_files:
+        if_none = "the archive has no backup from before the mistake that its binlogs continue"
+    elif not restore.state.metadata.by_position:
         if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
     time = None if restore.end is None else max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
     goal = BackupGoal(restore.state, time, partial(_check_manifest, restore))

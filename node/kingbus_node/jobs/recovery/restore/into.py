@@ -16,6 +16,7 @@ from typing import Final
 
 from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.archive.patient_bucket import outlasting_outages
+from kingbus_node.archive.positions import file_position
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.binlog.gtid import GtidSet
@@ -101,6 +102,7 @@ class RestoreInto:
         elif plan.note is not None:
             plan = self._settle_clone(plan, None)
         is_needed = not plan.has_replayed or plan.start.at is not None  # without GTIDs, the channel has the position
+        is_needed |= plan.request.onward is not None  # `advance` needs the channel, without its filters
         listener = Listener(self._restore, self._session, plan, serve, listen, directory) if is_needed else None
         record = _next_journal(plan)
         if plan.dump is not None:
@@ -133,6 +135,25 @@ class RestoreInto:
                     self._change_back(record, finished=False)
             raise
         return notes
+
+    def advance(
+        self, plan: RestorePlan, later: Restore, serve: ServeSettings, listen: Address | None, directory: Path
+    ) -> None:
+        """Replay on to a `later` target. Only for `at_target`, and for a request with `onward`."""
+        session, name, end = self._session, str(self._session.address), later.state.executed
+        assert end is not None
+        at = plan.start.at and file_position(self._restore.state)
+        self._restore.stop_serving()  # the next listener may need its port
+        self._restore = later
+        start = find_replay_start(later, read_position(session), name, at=at)
+        plan = replace(plan, start=start, end=end, target=later.state.position or end)
+        if at != file_position(later.state) if at else not plan.has_replayed:
+            check_binlogs(later, start, name, session.tick)
+            listener = Listener(later, session, plan, serve, listen, directory)
+            listener.point_channel(at)
+            with outlasting_outages(later.catalog.bucket, session.tick):
+                Replay(later, session, plan, listener).run()
+        self._verify(plan)
 
     def _clone(self, plan: RestorePlan, stored: StoredClone, listen: Address | None) -> RestorePlan:
         """Clone the backup, and return the plan for the restarted server."""
@@ -234,7 +255,7 @@ class RestoreInto:
 
     def _finish_tables(self, plan: RestorePlan) -> Iterator[str]:
         """Leave only the chosen tables on a server that is at the target, and yield the notes on that."""
-        if plan.tables is None:
+        if plan.tables is None or plan.request.spare:
             return
         RestoredTables(plan.tables.patterns, str(plan.target), plan.skipped).save(self._session)
         if plan.tables.added and prepared_xa(self._session):
@@ -306,7 +327,7 @@ class RestoreInto:
             yield f"The XA transaction {xid} was prepared at the target, and still is: run XA COMMIT or XA ROLLBACK."
         for gtid in sorted(skipped_earlier(self._session).union(plan.skipped)):
             yield f"The transaction {gtid} is left out."
-        if plan.tables is not None:
+        if plan.tables is not None and not plan.request.spare:
             yield from plan.tables.notes()
             yield "The server has only some tables, so it is marked: no candidate, no donor and no source of backups."
 

@@ -69,7 +69,7 @@ def restore_server(
     choices = replace(request.choices, managed=context.cluster.managed_servers(), source_login=logins[-1])
     with (
         workspace("restore", request.cache_dir, request.server, request.listen) as directory,
-        closing(_await_target(context, request.target, directory)) as restore,
+        closing(await_target(context, request.target, directory)) as restore,
         closing(log_in(logins, request.server, context.observer, "--source-defaults-file", Job.FILL)) as session,
     ):
         free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
@@ -119,7 +119,7 @@ def _find_target(context: JobContext, target: RestoreTarget, directory: Path) ->
     return Restore(context.open_archive(), directory / "binlogs", settings.cache, target)
 
 
-def _await_target(context: JobContext, target: RestoreTarget, directory: Path) -> Restore:
+def await_target(context: JobContext, target: RestoreTarget, directory: Path) -> Restore:
     """Return the restore, after waiting for the cluster's next uploads if the target is not archived yet."""
 
     def pause(seconds: float) -> None:

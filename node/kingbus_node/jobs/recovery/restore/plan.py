@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import assert_never
+from typing import NamedTuple, assert_never
 
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, is_backup_id
 from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.format import ObjectError
+from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbState
@@ -61,6 +62,13 @@ from kingbus_node.store.source_variables import SourceVariables, stored_variable
 from kingbus_node.util.addresses import Address
 
 
+class Onward(NamedTuple):
+    """The rest of a restore on a spare server, which `RestoreInto.advance` takes beyond its first target."""
+
+    last: Restore
+    select: Callable[[Iterable[Statement], ReplayStart], TableSelection | None]  # given a dump's definitions
+
+
 @dataclass(frozen=True, slots=True)
 class RestoreRequest:
     """The user's choices. `backup` is an id, a file or `NO_BACKUP`; `managed`, the cluster's own servers."""
@@ -69,11 +77,12 @@ class RestoreRequest:
     skip: Sequence[str] = ()
     managed: Collection[Address] = ()
     accept_differences: bool = False
-    spare: bool = False  # the server only tests backups: it keeps its journal, and each run loads it again
+    spare: bool = False  # nobody needs the server's data: it keeps its journal, and each run loads it again
     tables: Sequence[str] = ()  # valid patterns; none for the whole server
     connections: int = 0  # that load the backup; 0 for the default
     source_login: Login | None = None  # for a clone, which brings the source's accounts; None for the session's
     takes_clones: bool = True
+    onward: Onward | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +126,7 @@ class RestorePlanner:
     ) -> None:
         """`note`: that of a clone which this run has just made."""
         self._restore, self._session, self._request = restore, session, request
+        self._last = restore if request.onward is None else request.onward.last
         self._name = str(session.address)
         self._variables = session.variables()
         self._identity = ServerIdentity.of(self._variables)
@@ -185,14 +195,16 @@ class RestorePlanner:
         check_fixed_settings(session, variables, source, state.timestamp)
         skipped = self._skipped(end)
         dump, tables = None, None
-        if self._request.tables and not self._continues_clone():
+        if self._request.onward is not None:
+            dump, start, tables = self._plan_onward(self._request.onward)
+        elif self._request.tables and not self._continues_clone():
             dump, start, tables = self._plan_tables(skipped, end)
         elif resumed := self._start_on_server(skipped, end):
             start = resumed
         else:
             dump, start = self._choose_dump_again(skipped)
         exact = exact_settings(variables, source)
-        is_ordered = _has_one_order(start.position, end)
+        is_ordered = _has_one_order(start.position, self._last.state.executed or end)
         accepts, key = self._request.accept_differences, "" if tables is None else tables.key
         sql = dump if isinstance(dump, SqlDump) else None
         same = sql if self._journal is not None and self._journal.tables == key else None
@@ -224,15 +236,31 @@ class RestorePlanner:
     def _choose_dump(self, wanted: str | None, skipped: list[str]) -> tuple[SqlDump | StoredClone, ReplayStart]:
         request, session = self._request, self._session
         choose = partial(
-            choose_dump, self._restore, session, wanted, skipped, accept_partial=request.accept_differences
+            choose_dump,
+            self._restore,
+            session,
+            wanted,
+            skipped,
+            accept_partial=request.accept_differences,
+            offers_files=request.onward is None,
         )
-        if request.tables and (wanted is None or is_backup_id(wanted)):
+        if (request.tables or request.onward) and (wanted is None or is_backup_id(wanted)):
             try:
                 return choose(clone_login=None)
             except OperationError as error:
                 if error.reason is not Reason.BACKUP:
                     raise
         return choose(clone_login=(request.source_login or session.login) if request.takes_clones else None)
+
+    def _plan_onward(self, onward: Onward) -> tuple[SqlDump | StoredClone, ReplayStart, TableSelection | None]:
+        assert onward.last.state.executed is not None
+        self._check_spare(onward.last.state.executed)
+        dump, start = self._choose_dump_again([])
+        if isinstance(dump, StoredClone):
+            return dump, start, None
+        contents = DumpContents(dump, self._session.tick)
+        tables = onward.select(contents.definitions(), start)
+        return dump if tables is None else contents.only(tables.loads), start, tables
 
     def _plan_tables(
         self, skipped: list[str], end: ExecutedSet
@@ -294,7 +322,7 @@ class RestorePlanner:
 
     def _system_zone(self, source: SourceVariables, start: ReplayStart, skipped: list[str]) -> str | None:
         """Return `RestorePlan.system_zone`, or refuse a server that cannot be made to convert times as the source."""
-        session, restore = self._session, self._restore
+        session, restore = self._session, self._last
         if has_system_zone_of(session, source, restore.state.timestamp):
             return None
         if (offset := constant_offset(source)) is None:
@@ -390,12 +418,13 @@ class RestorePlanner:
                 assert_never(unknown)
 
     def _check_spare(self, end: ExecutedSet) -> None:
-        """Refuse to empty a server, unless it has only what a test of a backup has loaded."""
+        """Refuse to empty a server, unless it has only what a test of a backup or an undo has loaded."""
         journal = self._journal
         if journal is None:
             if not is_empty(self._session):
+                command = "backup verify" if self._request.onward is None else "binlogs undo"
                 raise OperationError(
-                    f"{self._name} has data that `kingbus backup verify` did not load. Use an empty server",
+                    f"{self._name} has data that `kingbus {command}` did not load. Use an empty server",
                     Reason.NOT_EMPTY,
                 )
         elif not journal.spare:

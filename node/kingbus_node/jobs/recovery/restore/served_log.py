@@ -221,10 +221,13 @@ class Restore:
                     if not is_unreadable(error):
                         raise
 
-    def close(self) -> None:
-        """Stop serving, and delete the cache directory."""
+    def stop_serving(self) -> None:
         if self._supervisor is not None:
             self._supervisor.stop()
+
+    def close(self) -> None:
+        """Stop serving, and delete the cache directory."""
+        self.stop_serving()
         self._log.close()
         self._cache.close(wait=True)
         shutil.rmtree(self._directory, ignore_errors=True)
@@ -379,7 +382,7 @@ class Restore:
 def one_time_account(directory: Path, user: str) -> ListenerAccount:
     """Create an account with a random password in `directory`."""
     account = ListenerAccount(user, secrets.token_hex(16), directory / "users")
-    account.users_file.mkdir()
+    account.users_file.mkdir(exist_ok=True)
     (account.users_file / user).write_text(account.password)
     return account
 

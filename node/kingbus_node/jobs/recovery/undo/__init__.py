@@ -3,6 +3,7 @@
 `job`         reads the cluster and logs in; `run` has the steps
 `source`      checks that a server is the cluster's writable source
 `mistake`     reads the transactions from the cluster into a file, and cuts them into batches
+`spare`       gets from a backup the changes that the binlog lacks
 `since`       reads the log after them, for earlier undos, XA outcomes and, with `alterations`, DDL
 `tables`      what an undo must know about each table; `constraints` has its unique and foreign keys
 `groups`      the changes of a batch, column by column

@@ -6,6 +6,7 @@ The changes of single rows are numbered in the order of the log. Such a number i
 from __future__ import annotations
 
 import hashlib
+import os
 import pickle
 import tempfile
 from array import array
@@ -23,14 +24,17 @@ from kingbus_node.binlog.scan import format_checksum
 from kingbus_node.binlog.stream import LargeEvent, end_position
 from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
 from kingbus_node.binlog.wanted import WantedGtids
+from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, TransactionReader, single_events
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
+from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
 
 MAX_TRANSACTIONS: Final = 50_000
 MAX_EVENT_BYTES: Final = 24 << 20
 """The limits of what is held in memory: a record of each transaction, and several copies of one row."""
 
+_OF_DIFFERENCE: Final = 10**18  # added to the number in a savepoint; stored
 _BATCH_BYTES: Final = 16 << 20
 _DETOUR: Final = 1 << 20  # bytes of other transactions after which the node is asked where the next one is
 
@@ -44,10 +48,15 @@ class Origin:
     has_gtid: bool
     committed: int  # Unix microseconds
     server_id: int
+    event: bytes = b""  # its first
+    end: FilePosition | None = None
     xid: bytes = b""  # as XA statements spell it
     ends_xa: bool = False  # it is the XA COMMIT or XA ROLLBACK of another one
     parts: dict[TableName, Part] = field(default_factory=dict)
     records: array[int] = field(default_factory=lambda: array("Q"))  # the offsets of its events in the file
+    differences: int = 0  # how many of those, from the first, are from a spare server
+    other_tables: tuple[TableName, ...] = ()  # that it has changed, and that no pattern matches
+    is_complete: bool = False  # a spare server has given all that its events lack
 
     @property
     def name(self) -> str:
@@ -63,6 +72,20 @@ class Part:
     table: TableName
     rows: int = 0
     left: int = 0
+    columns: Sequence[TableColumn] | None = None  # the table's at that time, if the changes are from a spare server
+    is_begun_otherwise: bool = False  # an earlier run has numbered the changes in the other way
+
+    def to_record(self, left: int) -> int:
+        """Return the number for a savepoint. A difference has other changes than the binlog, in another order."""
+        return left if self.columns is None else left + _OF_DIFFERENCE
+
+    def take_record(self, number: int) -> None:
+        """Take account of a savepoint's number."""
+        is_of_difference, left = divmod(number, _OF_DIFFERENCE)
+        if is_of_difference == (self.columns is not None) or (is_of_difference and not left):
+            self.left = min(self.left, left)
+        else:
+            self.is_begun_otherwise = True
 
     @property
     def digest(self) -> str:
@@ -119,6 +142,7 @@ class Mistake(TransactionReader):
         self.maps: dict[MappedTable, int] = {}  # numbered
         self.largest_row = 0  # bytes
         self.other_tables: set[TableName] = set()  # those that no pattern matches
+        self.lost: list[LostTable] = []
         self._patterns = patterns
         self._file = tempfile.TemporaryFile(prefix="kingbus-undo-")  # noqa: SIM115
         self._starts: set[FilePosition] = set()
@@ -153,6 +177,32 @@ class Mistake(TransactionReader):
             counts.update({key: rows for key, rows in origin.transaction.counts.items() if origin.parts[key[0]].left})
         return counts
 
+    def matches(self, table: TableName) -> bool:
+        return not self._patterns or any(pattern.may_match(table) for pattern in self._patterns)
+
+    def runs(self, origin: Origin) -> Iterator[RowRun]:
+        """Yield all the changes of a transaction, oldest first."""
+        maps = list(self.maps)
+        return (self._load(offset, maps)[0] for offset in origin.records)
+
+    def drop_events(self, origin: Origin, tables: Collection[TableName]) -> None:
+        """Forget a transaction's refusal and its changes to some tables, whose differences are to follow."""
+        transaction, records = origin.transaction, zip(origin.records, self.runs(origin), strict=True)
+        origin.records = array("Q", [offset for offset, run in records if run.table.map.name not in tables])
+        origin.parts = {name: part for name, part in origin.parts.items() if name not in tables}
+        transaction.maps = {mapped: None for mapped in transaction.maps if mapped.map.name not in tables}
+        transaction.counts = Counter({key: rows for key, rows in transaction.counts.items() if key[0] not in tables})
+        transaction.refusal, origin.is_complete = None, True
+
+    def add_difference(self, origin: Origin, run: RowRun, columns: Sequence[TableColumn]) -> None:
+        """Add changes from a spare server. They precede the logged ones, so that parents return before children."""
+        transaction, name = origin.transaction, run.table.map.name
+        transaction.tables[name] = transaction.maps[run.table] = None
+        transaction.counts[name, run.kind] += run.rows
+        origin.records.insert(origin.differences, self._store(origin, run))
+        origin.differences += 1
+        origin.parts[name].columns = columns
+
     def batches(self, rows: int) -> Iterator[Batch]:
         """Yield the changes that are left, in batches of at most `rows`."""
         pieces: list[Piece] = []
@@ -174,14 +224,18 @@ class Mistake(TransactionReader):
         maps, step = list(self.maps), sum(part.left for part in self.parts)
         for origin in reversed(self.origins):
             for offset in reversed(origin.records if any(part.left for part in origin.parts.values()) else ()):
-                self._file.seek(offset)
-                number, row, size, *fields = pickle.load(self._file)  # noqa: S301 - our own file, which has no name
-                run = RowRun(maps[number], *fields)
+                run, row, size = self._load(offset, maps)
                 part = origin.parts[run.table.map.name]
                 if row < part.left:
                     run = run if row + run.rows <= part.left else run.take(slice(part.left - row))
                     step -= run.rows
                     yield Piece(part, row, step, run), size
+
+    def _load(self, offset: int, maps: Sequence[MappedTable]) -> tuple[RowRun, int, int]:
+        """Return some changes, the number of the first among those of its part, and about how many bytes they have."""
+        self._file.seek(offset)
+        number, row, size, *fields = pickle.load(self._file)  # noqa: S301 - our own file, which has no name
+        return RowRun(maps[number], *fields), row, size
 
     def _read_from(self, log: ClusterLog, start: FilePosition, gtids: WantedGtids | None) -> bool:
         """Read the transaction at `start`, and those of `gtids` that follow closely. Return whether it was there."""
@@ -203,6 +257,8 @@ class Mistake(TransactionReader):
                 elif is_copying:
                     self.add(event)
                     is_copying = self.is_open
+                    if not is_copying:
+                        self.origins[-1].end = start._replace(offset=end_position(head, position + size))
                     self._tick()
                     if not is_copying and (gtids is None or not str(gtids)):
                         break
@@ -225,7 +281,8 @@ class Mistake(TransactionReader):
         self.add(event)
         transaction, committed = self.transactions[-1], application_commit_time(event, has_checksum).time
         has_gtid, transaction.gtid = bool(transaction.gtid), transaction.gtid or str(start)
-        self.origins.append(Origin(transaction, start, has_gtid, committed, int.from_bytes(event[5:9], "little")))
+        server_id = int.from_bytes(event[5:9], "little")
+        self.origins.append(Origin(transaction, start, has_gtid, committed, server_id, event))
         return True
 
     def _wants(self, table: TableName) -> bool:
@@ -233,8 +290,9 @@ class Mistake(TransactionReader):
             return True
         if table.database is None:
             return False
-        is_wanted = any(pattern.may_match(table) for pattern in self._patterns)
-        if not is_wanted:
+        is_wanted = self.matches(table)
+        if not is_wanted and table not in self.origins[-1].other_tables:
+            self.origins[-1].other_tables += (table,)
             self.other_tables.add(table)
         return is_wanted
 
@@ -243,14 +301,18 @@ class Mistake(TransactionReader):
         self.origins[-1].xid, self.origins[-1].ends_xa = xid, verb in (b"COMMIT", b"ROLLBACK")
 
     def _keep(self, transaction: Transaction, run: RowRun) -> None:  # noqa: ARG002
-        origin, name = self.origins[-1], run.table.map.name
+        self.origins[-1].records.append(self._store(self.origins[-1], run))
+
+    def _store(self, origin: Origin, run: RowRun) -> int:
+        """Write the next changes of a part, and return their offset in the file."""
+        name, offset = run.table.map.name, self._file.seek(0, os.SEEK_END)
         part = origin.parts.get(name) or origin.parts.setdefault(name, Part(origin, name))
         sizes = [list(map(len, images)) for images in (run.before, run.after) if images]
         self.largest_row = max(self.largest_row, sum(map(max, sizes)))
-        origin.records.append(self._file.tell())
         number = self.maps.setdefault(run.table, len(self.maps))
         pickle.dump((number, part.rows, sum(map(sum, sizes)), run.before, run.after, run.hides_cascades), self._file)
         part.rows = part.left = part.rows + run.rows
+        return offset
 
 
 def _missing(problem: str) -> CannotUndoError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
@@ -27,6 +26,7 @@ from kingbus_node.jobs.recovery.inversion.cascades import cascades_of
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.tables import MatchedTable
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, describe_counts
+from kingbus_node.jobs.recovery.undo.advice import with_advice
 from kingbus_node.jobs.recovery.undo.conflicts import ConflictFile, SkippedChange, skipped_changes
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
@@ -42,7 +42,6 @@ from kingbus_node.util.listing import list_some
 _LOCK: Final = "kingbus_undo"
 _LOCK_WAIT: Final = 30  # seconds; the server may still be committing or rolling back for a command that was killed
 _LISTED: Final = 100  # conflicts
-_NAMED_TABLES: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +53,7 @@ class UndoRequest:
     batch_rows: int
     skip_conflicts: bool
     accept_cascades: bool
+    arguments: Sequence[str] = ()  # as the user gave them, for advice
     spare: Address | None = None  # a server on which a backup gives the rows that the binlog lacks
     spare_defaults_file: Path | None = None  # its login, if that is not the source's
     listen: Address | None = None  # where it reaches this command; None for a free port
@@ -102,7 +102,8 @@ class UndoRun:
                 mistake.read(self._log, gtids, places, session.tick)
                 self._undo(mistake)
             except CannotUndoError as error:
-                raise _with_advice(error, mistake.origins) from error
+                arguments, has_spare = self._request.arguments, self._request.spare is not None
+                raise with_advice(error, mistake.origins, session, arguments, has_spare=has_spare) from error
             except BinlogError as error:
                 raise OperationError(f"cannot read the cluster's binlogs: {error}") from error
             except sqlite3.Error as error:
@@ -111,6 +112,11 @@ class UndoRun:
     def _undo(self, mistake: Mistake) -> None:
         session, result = self._session, self.result
         result.transactions = len(mistake.origins)
+        if self._request.spare is not None:
+            from kingbus_node.jobs.recovery.undo.spare.steps import complete_from_spare
+
+            complete_from_spare(self._context, self._request, session, self._log, mistake)
+            wait_for_log(session, self._cluster)
         _check_events(mistake.origins)
         if not mistake.parts:
             if self._request.tables:
@@ -129,6 +135,7 @@ class UndoRun:
         if not any(part.left for part in mistake.parts):
             return
         result.is_finished = False
+        _check_numbering(mistake, since)
         since.check()
         with closing(self._plan(mistake)) as plan:
             self._describe(mistake, plan)
@@ -183,7 +190,7 @@ class UndoRun:
                 if run.before and run.table.absent and tables[name].matched.depends_on_time_zone:
                     reason = f"changed {name}, in which a stored column depends on the time zone, and was not logged"
                     raise refuse(Obstacle.GENERATED_COLUMN, reason)
-                for cascade in cascades[name] if run.hides_cascades else ():
+                for cascade in cascades[name] if run.hides_cascades and not part.origin.is_complete else ():
                     if any(map(cascade.acts_on, run.changes())):
                         part.origin.transaction.tables[cascade.child or name] = None
                         raise refuse(
@@ -271,15 +278,15 @@ def _check_events(origins: Sequence[Origin]) -> None:
             raise origin.transaction.cannot_undo(Obstacle.XA, reason)
 
 
-def _with_advice(refusal: CannotUndoError, origins: Sequence[Origin]) -> CannotUndoError:
-    """Add the command that restores the tables on a spare server, as they were before the transactions."""
-    names = list(dict.fromkeys(str(table) for origin in origins for table in origin.transaction.tables))
-    tables = names if 0 < len(names) <= _NAMED_TABLES else ["DATABASE.TABLE"]
-    command = ["kingbus", "restore", "--into", "HOST:PORT"]
-    command += [word for table in tables for word in ("--table", table)]
-    if origins and refusal.obstacle is not Obstacle.NOT_IN_BINLOG:
-        command += ["--before-gtid" if origins[0].has_gtid else "--until-position", origins[0].name]
-    else:
-        command += ["--until", "TIME"]
-    advice = f"To get the old rows from a backup, on a spare server: `{shlex.join(command)}`"
-    return CannotUndoError(f"cannot undo: {refusal}. {advice}", refusal.obstacle)
+def _check_numbering(mistake: Mistake, since: LogSince) -> None:
+    """Refuse to continue an undo whose savepoints count other changes."""
+    for part in mistake.parts:
+        if part.left and part.is_begun_otherwise and not since.taken_back_by:
+            problem = (
+                f"an earlier run, up to {since.undone_by}, has undone changes of {part.origin.name} to {part.table}"
+            )
+            if part.columns is None:
+                raise OperationError(f"{problem} with --spare. Run that command again")
+            raise OperationError(
+                f"{problem} without --spare. First undo that run's own transactions, or leave the table out with --table"
+            )

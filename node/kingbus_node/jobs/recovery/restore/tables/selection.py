@@ -57,11 +57,13 @@ class TableSelection:
             yield f"Foreign keys tie these tables to some that are not restored: {list_some(self.ties, 50, '; ')}."
 
 
-def select_tables(wanted: ReplayFilter, found: Dependencies, *, ignore_case: bool) -> TableSelection:
+def select_tables(
+    wanted: ReplayFilter, found: Dependencies, *, ignore_case: bool, must_exist: bool = True
+) -> TableSelection:
     """Return the selection for a result of `parse_patterns`. Raises OperationError."""
     chosen = AllowedTables(wanted, ignore_case=ignore_case)
     tables = [name for name, relation in found.relations.items() if relation.query is None and chosen.allows(name)]
-    for text in wanted.include:
+    for text in wanted.include if must_exist else ():
         pattern = TablePattern.parse(text, ignore_case=ignore_case)  # a shadow table alone is no match
         if not any(map(pattern.may_match, tables)):
             raise _no_match(text, pattern, found)

@@ -1,0 +1,14 @@
+"""``binlogs undo --spare``: get from a backup the row changes that the binlog lacks.
+
+A spare server is restored to just before a transaction, and then applies it. The difference between the two states of a
+table stands in for the transaction's row events. It stays on the spare, so a second run restores nothing.
+
+`steps`       decides what to do on the spare, and gives the differences to the `Mistake`
+`need`        finds the transactions of which the binlog has only a part
+`reach`       finds the tables that each of those can have changed, by the schema of its time
+`rehearsal`   restores those tables, and stops the replay before and after each transaction
+`comparison`  the SQL that keeps a table's rows, finds the changed ones, and logs them in the spare's binlog
+`record`      describes the differences that a spare has
+`images`      reads their rows from its binlog
+`ordering`    pairs the old and new rows, and puts the changes into an order that unique keys allow
+"""

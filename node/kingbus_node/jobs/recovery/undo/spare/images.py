@@ -1,0 +1,73 @@
+"""Read the rows of the differences from the spare server's binlog."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+
+import numpy as np
+
+from kingbus_node.binlog.constants import FIRST_POSITION, EventType, Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.invert import MappedTable, RowRun, read_run
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.rows import ROW_EVENTS
+from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK, PACKET_HEADER, join_ranges, packet_lengths
+from kingbus_node.binlog.table_map import DEFINITION_AT, TableMap
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.walk import walk_events
+from kingbus_node.dbserver.client.short_dump import short_dump
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.undo.mistake import MAX_EVENT_BYTES
+from kingbus_node.jobs.recovery.undo.spare.record import SCHEMA
+
+_PATIENCE = 86_400  # seconds for which the server waits while a large difference is sorted
+
+
+class LoggedRows:
+    """The inserted rows, from the start of a file on. Call `close` once."""
+
+    def __init__(self, spare: DbaSession, file: str) -> None:
+        self._flavor, self._chunks = spare.dialect.flavor, _read_binlog(spare, file)
+        self._events = walk_events(self._chunks, {EventType.TABLE_MAP, *ROW_EVENTS})
+
+    def close(self) -> None:
+        self._chunks.close()
+
+    def take(self, name: TableName, count: int) -> Iterator[RowRun]:
+        """Yield the next rows, as inserts into the table `name`. Raises BinlogError, CannotUndoError, ServerError."""
+        table = None
+        while count > 0 and (event := next(self._events, None)):
+            data = event.reader.read_up_to(MAX_EVENT_BYTES)
+            if not event.reader.at_end():
+                raise CannotUndoError(f"{name} has a row of more than {MAX_EVENT_BYTES >> 20} MiB", Obstacle.TOO_LARGE)
+            if event.type == EventType.TABLE_MAP:
+                table = _renamed(data[DEFINITION_AT:], name, self._flavor)
+            elif table is not None:
+                run = read_run(table, data, self._flavor)
+                count -= run.rows
+                yield run
+        if count:
+            raise BinlogError(f"expected the changed rows of {name}, found {'fewer' if count > 0 else 'more'}")
+
+
+def _renamed(definition: bytes, name: TableName, flavor: Flavor) -> MappedTable:
+    logged = TableMap.parse(definition, flavor).name
+    if logged.database != SCHEMA:
+        raise BinlogError(f"expected the changed rows of {name}, found a write to {logged}")
+    definition = _spelled(name) + definition.removeprefix(_spelled(logged))
+    return MappedTable(definition, TableMap.parse(definition, flavor))
+
+
+def _spelled(name: TableName) -> bytes:
+    return b"".join(b"%c%s\0" % (len(data), data) for data in (str(part).encode() for part in name))
+
+
+def _read_binlog(spare: DbaSession, file: str) -> Generator[bytes]:
+    connection = spare.login.connect(spare.address)
+    connection.query(f"SET SESSION net_write_timeout = {_PATIENCE}")
+    with short_dump(connection, FilePosition(file, FIRST_POSITION), tick=spare.tick) as dump:
+        for buffer, packets in dump.blocks():
+            payloads = (packets & np.uint32(OFFSET_MASK)).astype(np.int64) + PACKET_HEADER
+            has_status = packets < CONTINUATION
+            yield join_ranges(buffer, payloads + has_status, payloads + packet_lengths(buffer, packets))

@@ -1,0 +1,142 @@
+"""Turn the old and new rows of a table into changes, in an order in which they could have happened.
+
+1. Rows with the same key are an update. Without a key, equal rows cancel out. The others are deletes and inserts.
+2. Deletes come first and inserts last, because they free and take the values of unique keys.
+3. An update that takes a unique value follows the one that gives it up. In a cycle, one row is deleted and inserted.
+4. Otherwise the keys decide. Savepoints count the changes, so later releases must keep this order.
+
+The rows are in a temporary SQLite database. There is no other I/O.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
+from hashlib import sha256
+from itertools import groupby
+from typing import Final, TypeVar
+
+from kingbus_node.binlog.columns import ImageColumns
+from kingbus_node.binlog.invert import MappedTable, RowRun
+from kingbus_node.binlog.table_map import INTEGERS
+from kingbus_node.jobs.recovery.undo.spare.record import Difference
+
+_T = TypeVar("_T")
+_RUN_BYTES: Final = 256 << 10
+_OLD, _NEW = 1, 2  # the images that a change has, as bits
+_SCHEMA: Final = """
+PRAGMA journal_mode = OFF;
+CREATE TABLE images (side INTEGER, key BLOB, image BLOB);
+CREATE INDEX by_key ON images (side, key);
+CREATE TABLE holders (rule INTEGER, value BLOB, side INTEGER, key BLOB);
+CREATE TABLE sequence (key BLOB, sides INTEGER);
+"""
+_CANCEL: Final = """
+DELETE FROM images WHERE rowid IN (
+    SELECT id FROM (SELECT rowid AS id, side, key, ROW_NUMBER() OVER (PARTITION BY side, key) AS copy FROM images)
+    JOIN (SELECT key, MIN(SUM(side = 1), SUM(side = 2)) AS common FROM images GROUP BY key) USING (key)
+    WHERE copy <= common
+)
+"""
+_FIND_WAITS: Final = """
+CREATE TABLE updates (key BLOB PRIMARY KEY) WITHOUT ROWID;
+INSERT INTO updates SELECT n.key FROM images n CROSS JOIN images o ON o.side = 1 AND o.key = n.key WHERE n.side = 2;
+CREATE TABLE moves AS SELECT * FROM holders WHERE key IN updates GROUP BY rule, value, key HAVING COUNT(*) = 1;
+CREATE INDEX by_value ON moves (rule, value);
+CREATE TABLE waits AS SELECT DISTINCT o.key AS giver, n.key AS taker FROM moves o JOIN moves n USING (rule, value)
+WHERE o.side = 1 AND n.side = 2;
+CREATE INDEX by_giver ON waits (giver);
+CREATE TABLE pending (key BLOB PRIMARY KEY, givers INTEGER, sides INTEGER) WITHOUT ROWID;
+INSERT INTO pending SELECT taker, COUNT(*), 3 FROM waits GROUP BY taker;
+INSERT OR IGNORE INTO pending SELECT giver, 0, 3 FROM waits;
+CREATE INDEX by_turn ON pending (givers > 0, sides DESC, key);
+INSERT INTO sequence SELECT key, 3 FROM updates WHERE key NOT IN (SELECT key FROM pending) ORDER BY key;
+"""
+_IMAGE: Final = "(SELECT image FROM images i WHERE i.side = {0} AND i.key = s.key AND s.sides & {0})"
+_CHANGES: Final = (
+    "SELECT 1, image, X'' FROM images WHERE side = 1 AND key NOT IN updates ORDER BY key",
+    f"SELECT sides, IFNULL({_IMAGE.format(_OLD)}, X''), IFNULL({_IMAGE.format(_NEW)}, X'') FROM sequence s ORDER BY rowid",
+    "SELECT 2, X'', image FROM images WHERE side = 2 AND key NOT IN updates ORDER BY key",
+)
+
+
+def ordered_changes(
+    difference: Difference, old: Iterable[RowRun], new: Iterable[RowRun], tick: Callable[[], None]
+) -> Iterator[RowRun]:
+    """Yield the changes, oldest first. `old` and `new` have the rows as inserts. Raises sqlite3.Error."""
+    with closing(sqlite3.connect("")) as db:
+        db.executescript(_SCHEMA)
+        table = None
+        for side, runs in ((_OLD, old), (_NEW, new)):
+            for some in _gathered(runs, lambda run: sum(map(len, run.after or ()))):
+                table = some[0].table
+                _enter(db, difference, side, table, [image for run in some for image in run.after or ()])
+        if table is None:
+            return
+        if not difference.key and difference.new_rows:
+            db.execute(_CANCEL)
+        db.executescript(_FIND_WAITS)
+        _order_waiting(db, tick)
+        for query in _CHANGES:
+            for sides, alike in groupby(db.execute(query), lambda change: change[0]):
+                for changes in _gathered(alike, lambda change: len(change[1]) + len(change[2])):
+                    _, before, after = map(list, zip(*changes, strict=True))
+                    tick()
+                    yield RowRun(table, before if sides & _OLD else None, after if sides & _NEW else None)
+
+
+def _enter(db: sqlite3.Connection, difference: Difference, side: int, table: MappedTable, images: list[bytes]) -> None:
+    columns = ImageColumns(table, images)
+    keys = _keys(table, columns, difference.key) if difference.key else [sha256(image).digest() for image in images]
+    db.executemany(f"INSERT INTO images VALUES ({side}, ?, ?)", zip(keys, images, strict=True))
+    for rule, positions in enumerate(difference.other_keys if difference.old_rows and difference.new_rows else ()):
+        if table.absent.isdisjoint(positions):
+            values = zip(*(_loose_values(table, columns, position) for position in positions), strict=True)
+            held = ((repr(value), key) for value, key in zip(values, keys, strict=True) if None not in value)
+            db.executemany(f"INSERT INTO holders VALUES ({rule}, ?, {side}, ?)", held)
+
+
+def _keys(table: MappedTable, columns: ImageColumns, positions: Sequence[int]) -> list[bytes]:
+    """Return each row's key, as bytes that sort much as its index does."""
+    parts = []
+    for position in positions:
+        values = [value or b"" for value in columns.values(position)]
+        if table.map.columns[position].type in INTEGERS:
+            parts.append([value[::-1] for value in values])
+        else:
+            parts.append([value.hex().encode() + b"," for value in values])
+    return list(map(b"".join, zip(*parts, strict=True)))
+
+
+def _loose_values(table: MappedTable, columns: ImageColumns, position: int) -> list[bytes | None]:
+    """Return values as most collations see them. A wait that this misses shows as a conflict."""
+    values = columns.values(position)
+    return [value and value.rstrip(b" ").lower() for value in values] if table.map.columns[position].prefix else values
+
+
+def _order_waiting(db: sqlite3.Connection, tick: Callable[[], None]) -> None:
+    while turn := db.execute("SELECT * FROM pending ORDER BY givers > 0, sides DESC, key LIMIT 1").fetchone():
+        key, givers, sides = turn
+        if givers:  # all that are left wait for one another
+            db.execute(f"UPDATE pending SET sides = {_NEW} WHERE key = ?", [key])
+            sides = _OLD
+        else:
+            db.execute("DELETE FROM pending WHERE key = ?", [key])
+        db.execute("INSERT INTO sequence VALUES (?, ?)", (key, sides))
+        if sides & _OLD:
+            takers = "SELECT taker FROM waits WHERE giver = ?"
+            db.execute(f"UPDATE pending SET givers = givers - 1 WHERE key IN ({takers})", [key])
+        tick()
+
+
+def _gathered(items: Iterable[_T], size_of: Callable[[_T], int]) -> Iterator[list[_T]]:
+    gathered, size = list[_T](), 0
+    for item in items:
+        gathered.append(item)
+        size += size_of(item)
+        if size >= _RUN_BYTES:
+            yield gathered
+            gathered, size = [], 0
+    if gathered:
+        yield gathered

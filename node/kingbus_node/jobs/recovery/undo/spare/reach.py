@@ -1,0 +1,86 @@
+"""Find the tables in which the binlog lacks a transaction's changes, by the triggers and foreign keys of its time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.table_names import ChangeKind, TableName
+from kingbus_node.binlog.walk import Transaction
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dialect import quote_table
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.restore.tables.clauses import SqlText
+from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
+from kingbus_node.jobs.recovery.restore.tables.server import list_tables
+from kingbus_node.jobs.recovery.restore.tables.survey import Change
+from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.util.sql_syntax import ANSI_QUOTES
+
+_UNREPEATABLE: Final = ("SYSDATE", "UUID", "UUID_SHORT", "RANDOM_BYTES", "FOUND_ROWS", "ROW_COUNT", "LOAD_FILE")
+_PROGRAMS: Final = (
+    "SELECT ROUTINE_TYPE, ROUTINE_SCHEMA, ROUTINE_NAME FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA",
+    "SELECT 'TRIGGER', TRIGGER_SCHEMA, TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA",
+)
+
+
+class Reach:
+    """Watches a survey of the log. `incomplete` is the result of `find_incomplete`."""
+
+    def __init__(
+        self,
+        incomplete: Mapping[Origin, Collection[TableName]],
+        wants: Callable[[TableName], bool],
+        fold: Callable[[TableName], TableName],
+    ) -> None:
+        self.schema = Dependencies(fold)
+        self.depends_on_order: set[Origin] = set()  # a server that reads the rows in another order changes others
+        self._tables = {origin: set(map(fold, names)) for origin, names in incomplete.items()}
+        self._origins = {origin.event: origin for origin in incomplete}
+        self._wants, self._fold = wants, fold
+
+    def tables(self, origin: Origin) -> list[TableName]:
+        """Return the tables to compare. Children come first, so that an undo brings parents back before them."""
+        left, ordered = set(filter(self._wants, self._tables[origin])), list[TableName]()
+        while left:
+            parents = {name for name in left if any(name != child in left for child, _ in self.schema.keys_to(name))}
+            ordered += sorted(left - parents or left)
+            left.difference_update(ordered)
+        return ordered
+
+    def watch(self, transaction: Transaction, change: Change) -> None:
+        """Raises CannotUndoError."""
+        if (origin := self._origins.get(transaction.event)) is None:
+            return
+        schema, tables = self.schema, self._tables[origin]
+        if isinstance(change, Statement):
+            self._check_repeatable(origin, change)
+            found = schema.affected_by(change)
+            tables.update(schema.relations if any(None in name for name in found) else found)
+            return
+        parent, kind = change
+        for child, key in schema.keys_to(self._fold(parent)):
+            if kind in key.cascades:
+                tables.update(schema.affected_by_rows(child, kind), schema.affected_by_rows(child, ChangeKind.UPDATE))
+
+    def _check_repeatable(self, origin: Origin, statement: Statement) -> None:
+        if statement.truncated:  # it would seem to have every word
+            return
+        sql = SqlText(statement.text, statement)
+        if function := next((name for name in _UNREPEATABLE if sql.mentions(name, "(")), None):
+            reason = f"calls {function}() in statement format, so a spare server would not repeat what it did"
+            raise origin.transaction.cannot_undo(Obstacle.STATEMENT, reason)
+        if sql.mentions("LIMIT") or sql.mentions("RAND", "("):
+            self.depends_on_order.add(origin)
+
+
+def read_definitions(server: DbaSession) -> Iterator[Statement]:
+    """Yield the statements that a dump of the server would have, and that a clone lacks. Raises ServerError."""
+    for name in list_tables(server):
+        yield Statement(str(server.query(f"SHOW CREATE TABLE {quote_table(name)}")[0][1]).encode(), name.database)
+    for listing in _PROGRAMS:
+        for kind, database, program in server.query(f"{listing} NOT IN ({SYSTEM_SCHEMAS_SQL})"):
+            _, modes, text, *_ = server.query(f"SHOW CREATE {kind} {quote_table(TableName(database, program))}")[0]
+            yield Statement(str(text).encode(), database, sql_mode=ANSI_QUOTES if "ANSI_QUOTES" in str(modes) else 0)

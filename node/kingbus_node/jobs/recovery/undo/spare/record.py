@@ -1,0 +1,86 @@
+"""The record of the differences that a spare server has. It is written last, and goes with the server's next load."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Self
+
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.dbserver.create_table import CreateTable
+from kingbus_node.dbserver.dba.databases import has_table
+from kingbus_node.dbserver.dba.sql_dump.programs import Trigger
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_files
+from kingbus_node.dbserver.facts.tables import TableDefinition
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
+from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.util.typed_json import decode, encode
+
+SCHEMA: Final = "kingbus_undo"
+_TABLE: Final = f"{SCHEMA}.record"
+FORGET_RECORD: Final = f"DROP TABLE IF EXISTS {_TABLE}"
+
+
+class Difference(NamedTuple):
+    """The rows of a table that a transaction has changed. Columns are named by their positions."""
+
+    transaction: str
+    table: TableName
+    columns: Sequence[TableColumn]
+    old_rows: int
+    new_rows: int
+    key: Sequence[int]  # none if the table has no key
+    other_keys: Sequence[Sequence[int]]  # the unique ones
+
+
+class StoredTable(NamedTuple):
+    """A `LostTable`."""
+
+    transaction: str
+    name: TableName
+    definition: TableDefinition
+    create: str
+    create_database: str
+    triggers: Sequence[Trigger]
+
+    @classmethod
+    def of(cls, lost: LostTable) -> Self:
+        return cls(lost.origin.name, lost.name, lost.definition, lost.create.text, lost.create_database, lost.triggers)
+
+    def lost_by(self, origin: Origin) -> LostTable:
+        removal, create = origin.transaction.removal, CreateTable(self.create, {})
+        assert removal is not None
+        return LostTable(origin, removal, self.name, self.definition, create, self.create_database, self.triggers)
+
+
+@dataclass(frozen=True, slots=True)
+class SpareRecord:
+    """From the start of `file` on, the server's binlog has the old and then the new rows of each difference."""
+
+    archive: str
+    events: Sequence[str]  # the GTID event of each transaction, in hex: GTIDs and positions can recur
+    patterns: Sequence[str]  # of --table
+    file: str
+    differences: Sequence[Difference]
+    lost: Sequence[StoredTable]
+    notes: Sequence[str]  # of the restore
+
+    @classmethod
+    def read(cls, server: Queries) -> Self | None:
+        """Return the server's record, if it has one that is still of use. Raises ServerError."""
+        text = server.value(f"SELECT json FROM {_TABLE}") if has_table(server, _TABLE) else ""
+        with suppress(ValueError, TypeError):
+            record: Self = decode(cls, json.loads(text))
+            return record if any(name == record.file for name, _ in read_binlog_files(server)) else None
+        return None
+
+    def statements(self) -> list[str]:
+        return [
+            f"CREATE TABLE {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB",
+            f"INSERT INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})",
+        ]

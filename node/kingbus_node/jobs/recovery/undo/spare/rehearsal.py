@@ -1,0 +1,165 @@
+"""Restore the affected tables on the spare server, and compare them before and after each incomplete transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import closing
+from itertools import count
+from pathlib import Path
+
+from kingbus_node.archive.positions import file_position
+from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.filtering.tables import AllowedTables, ReplayFilter
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.dialect import quote_table
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_files
+from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
+from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.clone import StoredClone
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.restore.into import RestoreInto
+from kingbus_node.jobs.recovery.restore.job import await_target
+from kingbus_node.jobs.recovery.restore.plan import Onward, RestorePlan, RestoreRequest
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start
+from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns, select_tables
+from kingbus_node.jobs.recovery.restore.tables.survey import check_filtering, follow_schema
+from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.undo.lost_tables import read_lost_tables
+from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.spare.comparison import Comparison, Workbench, end_comparison
+from kingbus_node.jobs.recovery.undo.spare.reach import Reach, read_definitions
+from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, Difference, StoredTable
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.listing import list_some
+from kingbus_node.util.startup import free_large_buffers
+
+
+class Rehearsal:
+    """One restore of the spare. Methods raise OperationError, ServerError, StoreError and OSError."""
+
+    def __init__(
+        self,
+        context: JobContext,
+        spare: DbaSession,
+        incomplete: Mapping[Origin, Collection[TableName]],
+        wants: Callable[[TableName], bool],
+        listen: Address | None,
+        directory: Path,
+    ) -> None:
+        self.file = ""  # the spare's binlog in which the rows begin
+        self.differences: list[Difference] = []
+        self.lost: list[StoredTable] = []
+        self._context, self._spare, self._origins = context, spare, list(incomplete)
+        self._serve, self._listen, self._directory = context.archive_config.serve, listen, directory
+        self._ignores_case = read_variable(spare, "lower_case_table_names") != "0"
+        self._reach = Reach(
+            incomplete, wants, AllowedTables(ReplayFilter(("*.*",)), ignore_case=self._ignores_case).fold
+        )
+        self._numbers = count()
+
+    def run(self) -> list[str]:
+        """Find and log the differences, and return the restore's notes."""
+        spare, context, origins = self._spare, self._context, self._origins
+        free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
+        with self._open(origins[-1], before=False) as last, self._open(origins[0], before=True) as first:
+            into = RestoreInto(first, spare)
+            onward = Onward(last, lambda definitions, start: self._select(last, definitions, start))
+            managed = context.cluster.managed_servers()
+            plan = into.plan(RestoreRequest(managed=managed, spare=True, source_login=context.login, onward=onward))
+            assert plan.dump is not None
+            what = "the whole server" if plan.tables is None else list_some(list(map(str, self._all_tables())))
+            spare.observer.step(f"Restore {what} on {spare.address} from backup {plan.dump.name}")
+            end_comparison(spare)
+            run_while_read_only(spare, FORGET_RECORD)
+
+            def at_target() -> None:
+                if isinstance(plan.dump, StoredClone):
+                    at = plan.start.at and file_position(first.state)
+                    start = find_replay_start(last, read_position(spare), str(spare.address), at=at)
+                    self._survey(last, read_definitions(spare), start)
+                self._compare_all(into, plan)
+
+            return into.run(plan, self._serve, self._listen, self._directory, at_target)
+
+    def _open(self, origin: Origin, *, before: bool) -> closing[Restore]:
+        if origin.has_gtid:
+            target = RestoreTarget(gtid=origin.name, before=before)
+        else:
+            target = RestoreTarget(position=origin.start if before else origin.end)
+        return closing(await_target(self._context, target, self._directory / str(next(self._numbers))))
+
+    def _all_tables(self) -> list[TableName]:
+        return sorted({name for origin in self._origins for name in self._reach.tables(origin)})
+
+    def _survey(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> None:
+        follow_schema(self._reach.schema, last, definitions, start, (), self._spare.tick, self._reach.watch)
+
+    def _select(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> TableSelection | None:
+        """Return the tables to restore, or None if it has to be the whole server."""
+        self._survey(last, definitions, start)
+        if not (tables := self._all_tables()):
+            raise OperationError("the transactions can have changed no table that is to be undone. Check any --table")
+        try:
+            check_filtering(last, start)
+            wanted = parse_patterns(list(map(quote_table, tables)))
+            return select_tables(wanted, self._reach.schema, ignore_case=self._ignores_case, must_exist=False)
+        except (OperationError, ValueError):
+            self._spare.observer.note("These tables cannot be replayed alone, as when a statement uses a view.")
+            return None
+
+    def _compare_all(self, into: RestoreInto, plan: RestorePlan) -> None:
+        """Begin on a server that is just before the first transaction."""
+
+        def advance(origin: Origin, *, before: bool) -> None:
+            with self._open(origin, before=before) as later:
+                into.advance(plan, later, self._serve, self._listen, self._directory)
+
+        with closing(Workbench(self._spare)) as bench:
+            comparisons: list[Comparison] = []
+            for origin in self._origins:
+                if origin is not self._origins[0]:
+                    advance(origin, before=True)
+                self._spare.observer.step(f"Find the rows that {origin.name} has changed")
+                removal = origin.transaction.removal
+                is_emptied = removal is not None and not removal.partitions
+                in_place = is_emptied and origin is self._origins[-1]
+                own = self._begin(bench, origin)
+                for comparison in own:
+                    comparison.keep_rows(in_place=in_place)
+                if not in_place:
+                    advance(origin, before=False)
+                for comparison in own:
+                    comparison.compare(is_emptied=is_emptied)
+                comparisons += own
+            bench.run("FLUSH LOCAL BINARY LOGS")
+            self.file = read_binlog_files(self._spare)[-1][0]
+            self.differences = [comparison.log() for comparison in comparisons]
+
+    def _begin(self, bench: Workbench, origin: Origin) -> Sequence[Comparison]:
+        tables = {name: table for name in self._reach.tables(origin) if (table := read_table(bench.session, name))}
+        comparisons = []
+        for name, table in tables.items():
+            check_kind(origin, name, table)
+            comparisons.append(Comparison(bench, next(self._numbers), origin, name, table))
+            # With a key, other rows than the source's would show as conflicts.
+            if origin in self._reach.depends_on_order and not comparisons[-1].key:
+                reason = f"has LIMIT or RAND() in statement format, and no key of {name} tells which rows that chose"
+                raise origin.transaction.cannot_undo(Obstacle.STATEMENT, reason)
+        if origin.transaction.removal is not None:
+            self.lost += map(StoredTable.of, read_lost_tables(self._spare, origin, tables))
+        return comparisons
+
+
+def check_kind(origin: Origin, name: TableName, table: TableDefinition) -> None:
+    """Raise CannotUndoError for a table whose changes no undo takes back."""
+    refuse, others = origin.transaction.cannot_undo, "--table undoes the other tables"
+    if table.kind != "BASE TABLE":
+        raise refuse(Obstacle.TABLE_TYPE, f"may have changed {name}, whose type is {table.kind}. {others}")
+    if table.engine != "InnoDB":
+        raise refuse(Obstacle.NON_TRANSACTIONAL, f"may have changed {name}, which is {table.engine}. {others}")

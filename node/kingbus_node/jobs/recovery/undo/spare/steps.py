@@ -1,0 +1,185 @@
+"""Complete a mistake with the differences from a spare server."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
+from kingbus_node.dbserver.facts.tables import read_table
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.logins import log_in
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.restore.workspace import workspace
+from kingbus_node.jobs.recovery.undo.advice import spare_helps
+from kingbus_node.jobs.recovery.undo.log import ClusterLog
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
+from kingbus_node.jobs.recovery.undo.source import check_own_writes
+from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
+from kingbus_node.jobs.recovery.undo.spare.need import find_incomplete
+from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes
+from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, SpareRecord
+from kingbus_node.jobs.recovery.undo.spare.rehearsal import Rehearsal, check_kind
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.threads import in_thread
+
+if TYPE_CHECKING:
+    from kingbus_node.jobs.recovery.undo.run import UndoRequest
+
+MAX_COMPARED: Final = 100
+"""Transactions. Each costs a copy of its tables."""
+
+_PING_INTERVAL: Final = 10.0  # seconds
+
+
+def complete_from_spare(
+    context: JobContext, request: UndoRequest, source: DbaSession, log: ClusterLog, mistake: Mistake
+) -> None:
+    """Give the mistake the row changes that the binlog lacks. This changes the spare, even in a dry run, and never the
+    source. Raises OperationError, ServerError, ConfigError, StoreError, sqlite3.Error and OSError.
+    """
+    assert request.spare is not None
+    incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades)
+    if not incomplete:
+        context.observer.note(f"The binlog has all the rows, so {request.spare} is not used.")
+        return
+    _check_transactions(source, incomplete)
+    if context.dry_run:
+        context.observer.note(f"A dry run leaves the source alone, but does its work on {request.spare}.")
+    logins = [*map(Login.read, filter(None, [request.spare_defaults_file])), context.login]
+    context = replace(context, observer=_WithoutDryRun(context.observer), archive_name=log.archive.parts[-1].name)
+    with (
+        _kept_alive(source),
+        workspace("undo", request.cache_dir, request.spare, request.listen) as directory,
+        closing(_log_in(logins, request.spare, context.observer)) as spare,
+    ):
+        _check_binlog(spare)
+        spare.lock()
+        record = _find_differences(context, request, spare, mistake, incomplete, directory)
+        for note in record.notes:
+            context.observer.note(note)
+        try:
+            _read_differences(spare, record, mistake, incomplete)
+        except BinlogError as error:
+            run_while_read_only(spare, FORGET_RECORD)
+            raise OperationError(
+                f"cannot read the binlog of {spare.address}: {error}. Run the command again"
+            ) from error
+
+
+def _check_transactions(source: DbaSession, incomplete: Collection[Origin]) -> None:
+    """Refuse before the restore what would be refused after it."""
+    for origin in incomplete:
+        transaction = origin.transaction
+        if transaction.refusal is not None and not spare_helps(transaction):
+            raise transaction.refusal
+        if transaction.is_prepared:  # its rows change only with a later transaction
+            raise transaction.cannot_undo(Obstacle.XA, "is an XA transaction of which the binlog has only a part")
+    if len(incomplete) > MAX_COMPARED:
+        raise CannotUndoError(
+            f"{len(incomplete):,} transactions need the spare server, and one command compares at most {MAX_COMPARED}. "
+            "Undo them in parts, newest first",
+            Obstacle.TOO_LARGE,
+        )
+    check_own_writes(source, incomplete)
+    for name, origin in {name: origin for origin in incomplete for name in origin.transaction.tables}.items():
+        if table := read_table(source, name):
+            check_kind(origin, name, table)
+
+
+def _log_in(logins: list[Login], address: Address, observer: Observer) -> DbaSession:
+    with first_login():
+        return log_in(logins, address, observer, "--spare-defaults-file", Job.FILL | Job.READ_BINLOG)
+
+
+def _check_binlog(spare: DbaSession) -> None:
+    status = read_binlog_status(spare)
+    if status is None or status.filters:
+        remedy = "with --log-bin" if status is None else f"without {' and '.join(status.filters)}"
+        raise OperationError(
+            f"{spare.address} must log all changes, because the old rows are read from its binlog. Restart it {remedy}",
+            Reason.SETTINGS,
+        )
+
+
+def _find_differences(
+    context: JobContext,
+    request: UndoRequest,
+    spare: DbaSession,
+    mistake: Mistake,
+    incomplete: Mapping[Origin, Collection[TableName]],
+    directory: Path,
+) -> SpareRecord:
+    archive, events = str(context.archive_name), [origin.event.hex() for origin in incomplete]
+    patterns = sorted(repr((one.database.pattern, one.table.pattern)) for one in request.tables)
+    record = SpareRecord.read(spare)
+    if record and record.archive == archive and {*events} <= {*record.events} and [*record.patterns] in ([], patterns):
+        context.observer.note(f"{spare.address} has the rows from an earlier run, so nothing is restored.")
+        return record
+    rehearsal = Rehearsal(context, spare, incomplete, mistake.matches, request.listen, directory)
+    notes = rehearsal.run()
+    record = SpareRecord(archive, events, patterns, rehearsal.file, rehearsal.differences, rehearsal.lost, notes)
+    run_while_read_only(spare, *record.statements())
+    return record
+
+
+def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, origins: Collection[Origin]) -> None:
+    named = {origin.name: origin for origin in origins}
+    for origin in origins:
+        mistake.drop_events(origin, {one.table for one in record.differences if one.transaction == origin.name})
+    with closing(LoggedRows(spare, record.file)) as rows:
+        for one in record.differences:
+            old, new = rows.take(one.table, one.old_rows), rows.take(one.table, one.new_rows)
+            for run in ordered_changes(one, old, new, spare.tick):
+                if one.transaction in named and mistake.matches(one.table):
+                    mistake.add_difference(named[one.transaction], run, one.columns)
+    stored = (table for table in record.lost if table.transaction in named and mistake.matches(table.name))
+    mistake.lost += (table.lost_by(named[table.transaction]) for table in stored)
+
+
+@contextmanager
+def _kept_alive(session: DbaSession) -> Iterator[None]:
+    """Keep a session, and so its lock, during a block that does not use it."""
+
+    def ping() -> None:
+        while not done.wait(_PING_INTERVAL):
+            session.keep_alive()
+
+    done = threading.Event()
+    pings = in_thread("kingbus-ping", ping)
+    try:
+        yield
+    finally:
+        done.set()
+        pings.exception()
+    pings.result()
+
+
+class _WithoutDryRun(Observer):
+    def __init__(self, observer: Observer) -> None:
+        super().__init__()
+        self._observer = observer
+
+    def step(self, text: str) -> None:
+        self._observer.step(text)
+
+    def note(self, text: str) -> None:
+        self._observer.note(text)
+
+    def progress(self, what: str, done: int, total: int, unit: str = "") -> None:
+        self._observer.progress(what, done, total, unit)
+
+    def check_interrupt(self, seconds: float = 0.0) -> None:
+        self._observer.check_interrupt(seconds)

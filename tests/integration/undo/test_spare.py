@@ -1,0 +1,208 @@
+"""``kingbus binlogs undo --spare`` on real servers: the source ends with the rows of a twin that had no mistake."""
+
+from __future__ import annotations
+
+import os
+from unittest import mock
+
+import pytest
+from integration.undo.test_undo_command import ALL_TYPES, EVERY_KIND, GENERATED, KEYLESS, TRIGGER
+from support.servers.chain import NO_GTIDS
+from support.servers.restoring_into import ArchivedSource
+from support.servers.undo_site import MARIADB, MYSQL, UndoSite
+from support.servers.undoing import contents
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.jobs.recovery.undo.plan import UndoPlan
+from kingbus_node.jobs.recovery.undo.spare.comparison import Comparison
+
+STATEMENT = "SET binlog_format = STATEMENT; "
+ITEMS = "CREATE TABLE {0} (id INT PRIMARY KEY, price INT); INSERT INTO {0} VALUES (1, 1), (2, 2), (3, 3), (4, 4)"
+FAMILY = (
+    "CREATE TABLE p (id INT PRIMARY KEY); INSERT INTO p VALUES (1), (2), (3); "
+    "CREATE TABLE c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE ON UPDATE CASCADE); "
+    "CREATE TABLE g (id INT PRIMARY KEY, c INT, n INT, FOREIGN KEY (c) REFERENCES c (id) ON DELETE SET NULL); "
+    "INSERT INTO c VALUES (1, 1), (2, 1), (3, 2), (4, 3); INSERT INTO g VALUES (1, 1, 0), (2, 3, 0)"
+)
+TREE = (
+    "CREATE TABLE tree (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES tree (id) ON DELETE CASCADE); "
+    "INSERT INTO tree VALUES (2, NULL), (3, 2), (1, 3), (4, NULL)"
+)
+
+
+class SpareSite(UndoSite):
+    """The database ``twin`` gets all the `work` of ``d``, and none of its mistakes."""
+
+    def __init__(self, pool, release, options=None):
+        self.archived, self.spare = ArchivedSource(pool, release, options), pool.server(release)
+        super().__init__(self.archived.source, self.archived.node, self.archived.directory)
+
+    def begin(self, *scripts):
+        self.emptied().run("DROP DATABASE IF EXISTS twin; CREATE DATABASE twin CHARSET utf8mb4")
+        self.work("; ".join(scripts))
+        self.archived.back_up()
+
+    def work(self, script):
+        self.run(script)
+        self.run(f"USE twin; {script}")
+
+    def with_spare(self, *arguments, code=0, server=None):
+        spare = f"--spare=127.0.0.1:{(server or self.spare).port}"
+        with mock.patch.dict(os.environ, PATH=self.archived.environment["PATH"]):
+            return self.undo(*arguments, spare, f"--config={self.archived.config}", code=code)
+
+    def assert_equals_twin(self):
+        assert self.rows() == {table: rows for table, (rows, _) in contents(self.source, "twin").items()}
+
+
+def releases(*in_ci):
+    cases = [pytest.param(name, marks=() if name in in_ci else pytest.mark.long) for name in MYSQL + MARIADB]
+    return pytest.mark.parametrize("site", cases, indirect=True)
+
+
+@pytest.fixture(scope="module")
+def sites():
+    return {}
+
+
+@pytest.fixture
+def site(request, sites, module_pool):
+    if request.param not in sites:
+        sites[request.param] = SpareSite(module_pool, request.param)
+    return sites[request.param]
+
+
+def interrupted(owner, method):
+    return mock.patch.object(owner, method, side_effect=OperationError("interrupted", Reason.INTERRUPTED))
+
+
+@releases("mariadb-10.11")
+def test_statements_are_undone_around_later_work_and_restored_only_once(site):
+    site.begin(*map(ITEMS.format, ("t", "deleted", "widened")), TRIGGER)
+    site.work("UPDATE t SET price = 7 WHERE id = 1")
+    names = site.mistake(STATEMENT + "UPDATE t SET price = 0")
+    site.work("UPDATE deleted SET price = 9")
+    names += site.mistake(
+        STATEMENT + "BEGIN; DELETE FROM deleted WHERE id < 3; DELETE FROM widened WHERE id < 3; COMMIT"
+    )
+    names += site.mistake("SET binlog_format = ROW; UPDATE t SET price = 5")
+    site.work("DELETE FROM deleted WHERE id = 4")
+    with site.unchanged():
+        assert "Restore d.deleted, d.log, d.t, d.widened on" in site.with_spare(*names, "--dry-run")["stderr"]
+    done = site.with_spare(*names)
+    assert "nothing is restored" in done["stderr"]
+    site.assert_equals_twin()
+    with site.unchanged():
+        assert site.with_spare(*names)["rows_undone_before"] == done["rows"] == 20
+
+
+@releases("mysql-8.4", "mariadb-10.11")
+def test_difference_has_exact_values_and_an_order_that_unique_keys_allow(site):
+    site.begin(
+        ALL_TYPES,
+        GENERATED.replace(" t ", " computed "),
+        KEYLESS.replace(" t ", " keyless "),
+        "CREATE TABLE alike (k TEXT, s VARCHAR(9), f FLOAT, z DOUBLE, h INT /*!80023 INVISIBLE */, PRIMARY KEY (k(5)))",
+        *(f"INSERT INTO alike (k, s, f, z, h) VALUES ('{key}', 'a', 1.0000001, -0e0, 1)" for key in "abcdefg"),
+        "CREATE TABLE ranked (id INT PRIMARY KEY, pos INT UNIQUE, n INT, s TEXT /*M! UNIQUE */)",
+        *(f"INSERT INTO ranked VALUES ({n}, {n}, 0, {n})" for n in range(1, 7)),
+    )
+    small = ("k = 'A'", "s = 'A'", "s = 'a '", "f = 1.0000002", "z = 0", "h = NULL")
+    statements = (
+        "UPDATE computed SET n = 5 WHERE id = 1; DELETE FROM computed WHERE id = 2",
+        "DELETE FROM keyless WHERE f IS NULL; INSERT INTO keyless VALUES (1, 'a', 0.1)",
+        *(f"UPDATE alike SET {change} WHERE k = '{key}'" for key, change in zip("abcdef", small, strict=True)),
+        "UPDATE ranked SET pos = pos + 1 WHERE id > 2 ORDER BY pos DESC",
+        "UPDATE ranked SET pos = -pos WHERE id < 3; UPDATE ranked SET pos = 3 + pos WHERE id < 3; COMMIT",
+    )
+    names = site.mistake(STATEMENT + EVERY_KIND.removesuffix("COMMIT") + "; ".join(statements))
+    site.work("UPDATE ranked SET n = 1 WHERE id > 2")
+    site.with_spare(*names, "--batch-rows=2")
+    site.assert_equals_twin()
+    bits = "SELECT HEX(POINT(f, z)) FROM {}.alike ORDER BY k"
+    assert site.run(bits.format("d")) == site.run(bits.format("twin"))
+
+
+@releases("mysql-8.4")
+def test_cascades_return_also_after_accept_cascades(site):
+    site.begin(FAMILY, TREE)
+    names = site.mistake(
+        "SET binlog_format = ROW; BEGIN; DELETE FROM p WHERE id = 1; DELETE FROM tree WHERE id = 2; COMMIT"
+    )
+    site.work("UPDATE g SET n = 1")
+    site.undo(*names, "--accept-cascades", "--table=d.p")
+    if site.release != "mysql-9.7":  # which logs its cascades
+        start = site.end()
+        site.undo(*names, "--accept-cascades")
+        with site.unchanged():
+            assert "d.tree without --spare" in site.with_spare(*names, code=1)["stderr"]
+        site.undo(*site.transactions_since(start))
+    site.with_spare(*names, "--batch-rows=1")
+    site.assert_equals_twin()
+    with site.unchanged():
+        site.undo(*names, "--accept-cascades")
+
+
+@releases("mysql-8.4")
+def test_partial_images_continue_after_interruptions(site):
+    site.begin(
+        FAMILY,
+        "CREATE TABLE j (id INT PRIMARY KEY, j JSON); INSERT INTO j VALUES (1, JSON_ARRAY(REPEAT('a', 99), 'bc'))",
+    )
+    names = site.mistake(
+        "SET binlog_format = ROW, binlog_row_image = MINIMAL /*!80003 , binlog_row_value_options = PARTIAL_JSON */; "
+        "BEGIN; UPDATE p SET id = 9 WHERE id = 1; DELETE FROM g; COMMIT; UPDATE j SET j = JSON_SET(j, '$[1]', 'd')"
+    )
+    with site.unchanged(), interrupted(Comparison, "keep_rows"):
+        assert "interrupted" in site.with_spare(*names, code=1)["stderr"]
+    undo, batches = UndoPlan.undo, iter(range(2))
+
+    def undo_two_batches(*arguments):
+        if next(batches, None) is None:
+            raise OperationError("interrupted", Reason.INTERRUPTED)
+        return undo(*arguments)
+
+    with mock.patch.object(UndoPlan, "undo", undo_two_batches):
+        assert "interrupted" in site.with_spare(*names, "--batch-rows=1", code=1)["stderr"]
+    assert site.with_spare(*names)["rows_undone_before"] == 2
+    site.assert_equals_twin()
+
+
+@releases("mariadb-10.11")
+def test_statement_through_a_view_restores_the_whole_server_and_reports_conflicts(site):
+    site.begin(ITEMS.format("t"), "CREATE VIEW v AS SELECT * FROM t")
+    names = site.mistake(STATEMENT + "UPDATE v SET price = 0")
+    site.work("UPDATE t SET price = 8 WHERE id = 1")
+    with site.unchanged():
+        stopped = site.with_spare(*names, code=4)
+    assert "Restore the whole server" in stopped["stderr"]
+    assert [(row["key"], row["kind"]) for row in stopped["conflict_rows"]] == [({"id": 1}, "changed")]
+    site.with_spare(*names, "--skip-conflicts")
+    site.assert_equals_twin()
+
+
+@releases("mariadb-10.11")
+def test_unfit_spares_and_unrepeatable_statements_are_refused(site):
+    site.begin(ITEMS.format("t"))
+    unrepeatable = site.mistake(STATEMENT + "DELETE FROM t WHERE id = 1 AND SYSDATE() > 0")
+    names = site.mistake(STATEMENT + "DELETE FROM t")
+    other = site.archived.pool.server(site.release)
+    other.sql("CREATE DATABASE mine", "CREATE TABLE mine.t (id INT PRIMARY KEY)")
+    with site.unchanged():
+        assert "is a live source" in site.with_spare(*names, code=1, server=site.source)["stderr"]
+        assert "Use an empty server" in site.with_spare(*names, code=1, server=other)["stderr"]
+        assert "calls SYSDATE()" in site.with_spare(*unrepeatable, code=3)["stderr"]
+    assert len(other.sql("SHOW TABLES FROM mine")) == 1
+
+
+@pytest.mark.long
+def test_source_without_gtids(pool):
+    site = SpareSite(pool, "mysql-8.4", NO_GTIDS)
+    site.begin(ITEMS.format("t"))
+    names = site.mistake(STATEMENT + "UPDATE t SET price = 0 WHERE id < 3; DELETE FROM t WHERE id = 1")
+    site.work("UPDATE t SET price = 9 WHERE id > 2")
+    site.rotate()
+    names += site.mistake(STATEMENT + "DELETE FROM t WHERE id = 4")
+    site.archived.back_up()
+    site.with_spare(*names)
+    site.assert_equals_twin()
