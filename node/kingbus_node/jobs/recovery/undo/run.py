@@ -38,6 +38,7 @@ from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.jobs.recovery.undo.writer import Writer, prepare_session
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.startup import collecting_rarely
 
 _LOCK: Final = "kingbus_undo"
 _LOCK_WAIT: Final = 30  # seconds; the server may still be committing or rolling back for a command that was killed
@@ -91,6 +92,7 @@ class UndoRun:
         self._log = ClusterLog(context, cluster)
         self._ignores_case = read_variable(session, "lower_case_table_names") != "0"
 
+    @collecting_rarely()
     def run(self, gtids: WantedGtids, places: Sequence[FilePosition]) -> None:
         """Raises ConflictsError, CannotUndoError with the way out, other OperationErrors, ServerError and OSError."""
         session = self._session
@@ -255,11 +257,9 @@ class UndoRun:
         if since.undone_by != self.result.undone_by:
             raise OperationError(f"{since.undone_by} has undone some of the rows meanwhile. Run the command again")
         since.check()
-        for batch in plan.batches():
-            if rows := plan.undo(batch, lambda: self._list_conflicts(plan, file)):
-                self.result.rows += rows
-                self.result.batches += 1
-            plan.report("Undone", batch)
+        for rows in plan.carry_out(lambda: self._list_conflicts(plan, file)):
+            self.result.rows += rows
+            self.result.batches += 1
 
     def _fold(self, name: str) -> str:
         return name.lower() if self._ignores_case else name
