@@ -20,7 +20,7 @@ STATEMENT = "SET binlog_format = STATEMENT; "
 ITEMS = "CREATE TABLE {0} (id INT PRIMARY KEY, price INT); INSERT INTO {0} VALUES (1, 1), (2, 2), (3, 3), (4, 4)"
 FAMILY = (
     "CREATE TABLE p (id INT PRIMARY KEY); INSERT INTO p VALUES (1), (2), (3); "
-    "CREATE TABLE c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE ON UPDATE CASCADE); "
+    "CREATE TABLE c (id INT KEY, p INT, FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE ON UPDATE CASCADE); "
     "CREATE TABLE g (id INT PRIMARY KEY, c INT, n INT, FOREIGN KEY (c) REFERENCES c (id) ON DELETE SET NULL); "
     "INSERT INTO c VALUES (1, 1), (2, 1), (3, 2), (4, 3); INSERT INTO g VALUES (1, 1, 0), (2, 3, 0)"
 )
@@ -155,14 +155,14 @@ def test_partial_images_continue_after_interruptions(site):
     )
     with site.unchanged(), interrupted(Comparison, "keep_rows"):
         assert "interrupted" in site.with_spare(*names, code=1)["stderr"]
-    undo, batches = UndoPlan.undo, iter(range(2))
+    undo, batches = UndoPlan._undo, iter(range(2))
 
     def undo_two_batches(*arguments):
         if next(batches, None) is None:
             raise OperationError("interrupted", Reason.INTERRUPTED)
         return undo(*arguments)
 
-    with mock.patch.object(UndoPlan, "undo", undo_two_batches):
+    with mock.patch.object(UndoPlan, "_undo", undo_two_batches):
         assert "interrupted" in site.with_spare(*names, "--batch-rows=1", code=1)["stderr"]
     assert site.with_spare(*names)["rows_undone_before"] == 2
     site.assert_equals_twin()

@@ -5,6 +5,7 @@
 `mistake`     reads the transactions from the cluster into a file, and cuts them into batches
 `spare`       gets from a backup the changes that the binlog lacks
 `since`       reads the log after them, for earlier undos, XA outcomes and, with `alterations`, DDL
+`migrations`  converts the rows to the columns that their tables have now
 `tables`      what an undo must know about each table; `constraints` has its unique and foreign keys
 `groups`      the changes of a batch, column by column
 `survey`      compares them with the server's rows, and enters what they would do in the `ledger`

@@ -72,7 +72,8 @@ class Part:
     table: TableName
     rows: int = 0
     left: int = 0
-    columns: Sequence[TableColumn] | None = None  # the table's at that time, if the changes are from a spare server
+    columns: Sequence[TableColumn] | None = None  # as the table had them then, if a spare server has shown that
+    sources: tuple[int | None, ...] = ()  # after a migration, the old position of each present column that has one
     is_begun_otherwise: bool = False  # an earlier run has numbered the changes in the other way
 
     def to_record(self, left: int) -> int:
@@ -183,7 +184,7 @@ class Mistake(TransactionReader):
     def runs(self, origin: Origin) -> Iterator[RowRun]:
         """Yield all the changes of a transaction, oldest first."""
         maps = list(self.maps)
-        return (self._load(offset, maps)[0] for offset in origin.records)
+        return (self._load(offset, maps)[-1] for offset in origin.records)
 
     def drop_events(self, origin: Origin, tables: Collection[TableName]) -> None:
         """Forget a transaction's refusal and its changes to some tables, whose differences are to follow."""
@@ -199,7 +200,7 @@ class Mistake(TransactionReader):
         transaction, name = origin.transaction, run.table.map.name
         transaction.tables[name] = transaction.maps[run.table] = None
         transaction.counts[name, run.kind] += run.rows
-        origin.records.insert(origin.differences, self._store(origin, run))
+        origin.records.insert(origin.differences, self._extend(origin, run))
         origin.differences += 1
         origin.parts[name].columns = columns
 
@@ -219,23 +220,45 @@ class Mistake(TransactionReader):
         if pieces:
             yield Batch(pieces)
 
+    def rewrite(self, parts: Collection[Part], convert: Callable[[Part, RowRun], RowRun]) -> None:
+        """Replace each run of some parts, oldest first, by one with as many changes."""
+        maps = list(self.maps)
+        for origin in self.origins:
+            tables = {name for name, part in origin.parts.items() if part in parts}
+            if not tables:
+                continue
+            origin.transaction.maps = {old: None for old in origin.transaction.maps if old.map.name not in tables}
+            for index, offset in enumerate(origin.records):
+                row, _, run = self._load(offset, maps)
+                if run.table.map.name in tables:
+                    run = convert(origin.parts[run.table.map.name], run)
+                    origin.records[index], origin.transaction.maps[run.table] = self._store(row, run), None
+
+    def _store(self, row: int, run: RowRun) -> int:
+        """Add a run that starts at a row of its part to the file, and return its offset."""
+        sizes = [list(map(len, images)) for images in (run.before, run.after) if images]
+        self.largest_row = max(self.largest_row, sum(map(max, sizes)))
+        offset, number = self._file.seek(0, os.SEEK_END), self.maps.setdefault(run.table, len(self.maps))
+        pickle.dump((number, row, sum(map(sum, sizes)), run.before, run.after, run.hides_cascades), self._file)
+        return offset
+
+    def _load(self, offset: int, maps: Sequence[MappedTable]) -> tuple[int, int, RowRun]:
+        """Return the first row of a stored run, about how many bytes it has, and the run."""
+        self._file.seek(offset)
+        number, row, size, *fields = pickle.load(self._file)  # noqa: S301 - our own file, which has no name
+        return row, size, RowRun(maps[number], *fields)
+
     def _pieces(self) -> Iterator[tuple[Piece, int]]:
         """Yield each event's changes that are left, newest first, and about how many bytes they have."""
         maps, step = list(self.maps), sum(part.left for part in self.parts)
         for origin in reversed(self.origins):
             for offset in reversed(origin.records if any(part.left for part in origin.parts.values()) else ()):
-                run, row, size = self._load(offset, maps)
+                row, size, run = self._load(offset, maps)
                 part = origin.parts[run.table.map.name]
                 if row < part.left:
                     run = run if row + run.rows <= part.left else run.take(slice(part.left - row))
                     step -= run.rows
                     yield Piece(part, row, step, run), size
-
-    def _load(self, offset: int, maps: Sequence[MappedTable]) -> tuple[RowRun, int, int]:
-        """Return some changes, the number of the first among those of its part, and about how many bytes they have."""
-        self._file.seek(offset)
-        number, row, size, *fields = pickle.load(self._file)  # noqa: S301 - our own file, which has no name
-        return RowRun(maps[number], *fields), row, size
 
     def _read_from(self, log: ClusterLog, start: FilePosition, gtids: WantedGtids | None) -> bool:
         """Read the transaction at `start`, and those of `gtids` that follow closely. Return whether it was there."""
@@ -301,16 +324,13 @@ class Mistake(TransactionReader):
         self.origins[-1].xid, self.origins[-1].ends_xa = xid, verb in (b"COMMIT", b"ROLLBACK")
 
     def _keep(self, transaction: Transaction, run: RowRun) -> None:  # noqa: ARG002
-        self.origins[-1].records.append(self._store(self.origins[-1], run))
+        self.origins[-1].records.append(self._extend(self.origins[-1], run))
 
-    def _store(self, origin: Origin, run: RowRun) -> int:
+    def _extend(self, origin: Origin, run: RowRun) -> int:
         """Write the next changes of a part, and return their offset in the file."""
-        name, offset = run.table.map.name, self._file.seek(0, os.SEEK_END)
+        name = run.table.map.name
         part = origin.parts.get(name) or origin.parts.setdefault(name, Part(origin, name))
-        sizes = [list(map(len, images)) for images in (run.before, run.after) if images]
-        self.largest_row = max(self.largest_row, sum(map(max, sizes)))
-        number = self.maps.setdefault(run.table, len(self.maps))
-        pickle.dump((number, part.rows, sum(map(sum, sizes)), run.before, run.after, run.hides_cascades), self._file)
+        offset = self._store(part.rows, run)
         part.rows = part.left = part.rows + run.rows
         return offset
 

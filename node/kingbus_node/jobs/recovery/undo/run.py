@@ -30,6 +30,7 @@ from kingbus_node.jobs.recovery.undo.advice import with_advice
 from kingbus_node.jobs.recovery.undo.conflicts import ConflictFile, SkippedChange, skipped_changes
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
+from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError, follow_migrations
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.since import LogSince
@@ -99,26 +100,37 @@ class UndoRun:
         check_source(session, self._cluster)
         session.perform(lambda: session.lock(_LOCK_WAIT, _LOCK), lambda: None)
         wait_for_log(session, self._cluster)
+        self._attempt(gtids, places, compares_all=False)
+
+    def _attempt(self, gtids: WantedGtids, places: Sequence[FilePosition], *, compares_all: bool) -> None:
+        """`compares_all`: the spare server also gives the rows that the binlog has, with their old definitions."""
+        session = self._session
         with closing(Mistake(self._request.tables)) as mistake:
             try:
                 mistake.read(self._log, gtids, places, session.tick)
+                self._complete(mistake, compares_all=compares_all)
                 self._undo(mistake)
             except CannotUndoError as error:
                 arguments, has_spare = self._request.arguments, self._request.spare is not None
+                if isinstance(error, NeedsOldDefinitionError) and has_spare and not compares_all:
+                    self._attempt(gtids, [origin.start for origin in mistake.origins], compares_all=True)
+                    return
                 raise with_advice(error, mistake.origins, session, arguments, has_spare=has_spare) from error
             except BinlogError as error:
                 raise OperationError(f"cannot read the cluster's binlogs: {error}") from error
             except sqlite3.Error as error:
                 raise OperationError(f"cannot write a temporary file: {error}. Check the space in TMPDIR") from error
 
-    def _undo(self, mistake: Mistake) -> None:
-        session, result = self._session, self.result
-        result.transactions = len(mistake.origins)
+    def _complete(self, mistake: Mistake, *, compares_all: bool) -> None:
+        self.result.transactions = len(mistake.origins)
         if self._request.spare is not None:
             from kingbus_node.jobs.recovery.undo.spare.steps import complete_from_spare
 
-            complete_from_spare(self._context, self._request, session, self._log, mistake)
-            wait_for_log(session, self._cluster)
+            complete_from_spare(self._context, self._request, self._session, self._log, mistake, whole=compares_all)
+            wait_for_log(self._session, self._cluster)
+
+    def _undo(self, mistake: Mistake) -> None:
+        session, result = self._session, self.result
         _check_events(mistake.origins)
         if not mistake.parts:
             if self._request.tables:
@@ -138,16 +150,20 @@ class UndoRun:
             return
         result.is_finished = False
         _check_numbering(mistake, since)
+        migrations = since.hand_over()
         since.check()
-        with closing(self._plan(mistake)) as plan:
+        migrated = follow_migrations(session, mistake, migrations)
+        with closing(self._plan(mistake, needs_sql=migrated.needs_sql)) as plan:
             self._describe(mistake, plan)
+            for line in migrated.notes:
+                session.observer.note(line)
             plan.check()
             self._list_conflicts(plan, file)
             session.perform(lambda: self._carry_out(plan, since, file), plan.show)
             if session.observer.dry_run:
                 result.rows = plan.steps - plan.ledger.count_skipped(range(plan.steps))
 
-    def _plan(self, mistake: Mistake) -> UndoPlan:
+    def _plan(self, mistake: Mistake, *, needs_sql: bool) -> UndoPlan:
         session = self._session
         maps: dict[TableName, dict[MappedTable, Transaction]] = {}
         for origin in mistake.origins:
@@ -156,12 +172,16 @@ class UndoRun:
                     maps.setdefault(mapped.map.name, {}).setdefault(mapped, origin.transaction)
         keys = read_foreign_keys(session, maps, may_list=session.grants.has("PROCESS"))
         inverter = prepare_session(session, mistake)
+        inverter = None if needs_sql else inverter
         tables: dict[TableName, UndoTable] = {}
         for name, described in maps.items():
             searched = [column for key in keys if self._is_same(key.parent, name) for column in key.referenced]
             searched += [column for key in keys if self._is_same(key.child, name) for column in key.columns]
-            # SQL stores a JSON document without the free space that updates in place have left in it.
-            matched = MatchedTable.read(session, described, searched, compares_json_sizes=inverter is not None)
+            # SQL, also a backup's, stores a JSON document without the free space that updates in place have left in it.
+            has_sizes = inverter is not None and self._request.spare is None
+            matched = MatchedTable.read(
+                session, described, searched, compares_json_sizes=has_sizes, computes_columns=needs_sql
+            )
             tables[name] = UndoTable(session, matched)
         self._check_unlogged_changes(mistake, tables, keys)
         constraints = Constraints(session, mistake, tables)
@@ -286,7 +306,7 @@ def _check_numbering(mistake: Mistake, since: LogSince) -> None:
                 f"an earlier run, up to {since.undone_by}, has undone changes of {part.origin.name} to {part.table}"
             )
             if part.columns is None:
-                raise OperationError(f"{problem} with --spare. Run that command again")
+                raise NeedsOldDefinitionError(f"{problem} with --spare", Obstacle.TABLE_CHANGED)
             raise OperationError(
-                f"{problem} without --spare. First undo that run's own transactions, or leave the table out with --table"
+                f"{problem} without --spare. Undo that run's transactions first, or leave the table out with --table"
             )

@@ -16,7 +16,7 @@ from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
 
 
 def find_incomplete(
-    source: DbaSession, mistake: Mistake, *, with_cascades: bool
+    source: DbaSession, mistake: Mistake, *, with_cascades: bool, whole: bool
 ) -> dict[Origin, Collection[TableName]]:
     """Return those transactions, each with the tables that it names and whose rows its events do not have whole."""
     names = {*mistake.other_tables, *(part.table for part in mistake.parts)} if with_cascades else set()
@@ -26,7 +26,7 @@ def find_incomplete(
     found: dict[Origin, Collection[TableName]] = {}
     for origin in mistake.origins:
         source.tick()
-        if origin.transaction.refusal is not None:
+        if origin.transaction.refusal is not None or (whole and origin.parts):
             found[origin] = [name for name in origin.transaction.tables if None not in name]
             continue
         maps = (mapped for mapped in origin.transaction.maps if mapped.absent)

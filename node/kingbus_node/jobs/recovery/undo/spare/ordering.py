@@ -53,10 +53,10 @@ INSERT OR IGNORE INTO pending SELECT giver, 0, 3 FROM waits;
 CREATE INDEX by_turn ON pending (givers > 0, sides DESC, key);
 INSERT INTO sequence SELECT key, 3 FROM updates WHERE key NOT IN (SELECT key FROM pending) ORDER BY key;
 """
-_IMAGE: Final = "(SELECT image FROM images i WHERE i.side = {0} AND i.key = s.key AND s.sides & {0})"
+_IMAGE: Final = "IFNULL((SELECT image FROM images i WHERE i.side = {0} AND i.key = s.key AND s.sides & {0}), X'')"
 _CHANGES: Final = (
     "SELECT 1, image, X'' FROM images WHERE side = 1 AND key NOT IN updates ORDER BY key",
-    f"SELECT sides, IFNULL({_IMAGE.format(_OLD)}, X''), IFNULL({_IMAGE.format(_NEW)}, X'') FROM sequence s ORDER BY rowid",
+    f"SELECT sides, {_IMAGE.format(_OLD)}, {_IMAGE.format(_NEW)} FROM sequence s ORDER BY rowid",
     "SELECT 2, X'', image FROM images WHERE side = 2 AND key NOT IN updates ORDER BY key",
 )
 

@@ -63,7 +63,7 @@ class SpareRecord:
     """From the start of `file` on, the server's binlog has the old and then the new rows of each difference."""
 
     archive: str
-    events: Sequence[str]  # the GTID event of each transaction, in hex: GTIDs and positions can recur
+    events: Sequence[str]  # each GTID event in hex, since names can recur: alone, and with each incomplete table
     patterns: Sequence[str]  # of --table
     file: str
     differences: Sequence[Difference]

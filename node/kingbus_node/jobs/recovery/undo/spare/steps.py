@@ -45,15 +45,14 @@ _PING_INTERVAL: Final = 10.0  # seconds
 
 
 def complete_from_spare(
-    context: JobContext, request: UndoRequest, source: DbaSession, log: ClusterLog, mistake: Mistake
+    context: JobContext, request: UndoRequest, source: DbaSession, log: ClusterLog, mistake: Mistake, *, whole: bool
 ) -> None:
-    """Give the mistake the row changes that the binlog lacks. This changes the spare, even in a dry run, and never the
-    source. Raises OperationError, ServerError, ConfigError, StoreError, sqlite3.Error and OSError.
+    """Give the mistake the row changes that the binlog lacks, or with `whole`, all. This changes the spare, even in a
+    dry run. Raises OperationError, ServerError, ConfigError, StoreError, sqlite3.Error and OSError.
     """
     assert request.spare is not None
-    incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades)
+    incomplete = find_incomplete(source, mistake, with_cascades=not request.accept_cascades, whole=whole)
     if not incomplete:
-        context.observer.note(f"The binlog has all the rows, so {request.spare} is not used.")
         return
     _check_transactions(source, incomplete)
     if context.dry_run:
@@ -94,7 +93,7 @@ def _check_transactions(source: DbaSession, incomplete: Collection[Origin]) -> N
             Obstacle.TOO_LARGE,
         )
     check_own_writes(source, incomplete)
-    for name, origin in {name: origin for origin in incomplete for name in origin.transaction.tables}.items():
+    for name, origin in {table: one for one in incomplete for table in one.transaction.tables}.items():
         if table := read_table(source, name):
             check_kind(origin, name, table)
 
@@ -122,7 +121,8 @@ def _find_differences(
     incomplete: Mapping[Origin, Collection[TableName]],
     directory: Path,
 ) -> SpareRecord:
-    archive, events = str(context.archive_name), [origin.event.hex() for origin in incomplete]
+    archive = str(context.archive_name)
+    events = [f"{origin.event.hex()} {name}" for origin, names in incomplete.items() for name in ("", *names)]
     patterns = sorted(repr((one.database.pattern, one.table.pattern)) for one in request.tables)
     record = SpareRecord.read(spare)
     if record and record.archive == archive and {*events} <= {*record.events} and [*record.patterns] in ([], patterns):
