@@ -31,7 +31,7 @@ _QUIET_BYTES: Final = 64 << 20  # of binlogs that are read without showing progr
 
 def savepoint_name(part: Part, left: int) -> str:
     """Return the record that only `left` changes of a part have yet to be undone. Later releases must recognise it."""
-    return f"kingbus_undo_{part.digest}_{left}"
+    return f"kingbus_undo_{part.digest}_{part.to_record(left)}"
 
 
 class _Link(NamedTuple):
@@ -117,7 +117,8 @@ class LogSince:
     def _watch(self, statement: Statement, name: str, place: FilePosition) -> None:
         if found := _SAVEPOINT.fullmatch(statement.data):
             if part := self._parts.get(found[1]):
-                part.left, self.undone_by = min(part.left, int(found[2])), name
+                part.take_record(int(found[2]))
+                self.undone_by = name
                 digest = part_digest(name, part.table).encode()
                 self._links[digest] = _Link(digest, part.table, removes_mistake=True)
             elif link := self._links.get(found[1]):
