@@ -23,6 +23,7 @@ from kingbus_node.jobs.recovery.search.scanner import Scanner
 from kingbus_node.jobs.recovery.undo.alterations import altered_tables
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, part_digest
+from kingbus_node.jobs.recovery.undo.returning import ReturnRecord
 
 _SAVEPOINT: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(\d{1,19})[`\"]?")
 _XA_OUTCOME: Final = re.compile(rb"XA (COMMIT|ROLLBACK) (.*)", re.DOTALL)
@@ -47,6 +48,7 @@ class LogSince:
 
     def __init__(self, mistake: Mistake, binlogs: ServedBinlogs, fold: Callable[[str], str]) -> None:
         self.undone_by = ""  # the last transaction that has undone some of it
+        self.returns = ReturnRecord(mistake, fold)
         self._origins, self._binlogs, self._fold = mistake.origins, binlogs, fold
         self._parts = {part.digest.encode(): part for part in mistake.parts}
         self._links: dict[bytes, _Link] = {}  # by digest
@@ -115,7 +117,9 @@ class LogSince:
                     raise part.origin.transaction.cannot_undo(Obstacle.TABLE_CHANGED, reason)
 
     def _watch(self, statement: Statement, name: str, place: FilePosition) -> None:
-        if found := _SAVEPOINT.fullmatch(statement.data):
+        if self.returns.explains(statement, name):
+            self.undone_by = name if name in self.returns.returned.values() else self.undone_by
+        elif found := _SAVEPOINT.fullmatch(statement.data):
             if part := self._parts.get(found[1]):
                 part.take_record(int(found[2]))
                 self.undone_by = name
