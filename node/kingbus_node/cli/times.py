@@ -83,12 +83,22 @@ def parse_range(when: str | None, until: str | None) -> tuple[float | None, floa
     return since, end
 
 
+def is_relative(given: str) -> bool:
+    """Return whether a valid time is "now" or an age, and so moves with the clock."""
+    text = " ".join(given.lower().split())
+    return text == "now" or bool(_AGE.fullmatch(_as_age(text)))
+
+
+def _as_age(text: str) -> str:
+    return re.sub(r"^an? ", "1 ", text.lower().removesuffix(" ago"))
+
+
 def _parse(text: str, after: float | None) -> float:
     if text.lower() == "now":
         return time.time()
     if _UNIX_TIME.fullmatch(text):
         return float(text.removeprefix("@"))
-    age = re.sub(r"^an? ", "1 ", text.lower().removesuffix(" ago"))
+    age = _as_age(text)
     if _AGE.fullmatch(age):
         if units.is_bare_m(age):  # `purge --before 1m` for a month would purge nearly everything
             raise _AmbiguousError(f"minutes or months? Say {age}in, or 30d")

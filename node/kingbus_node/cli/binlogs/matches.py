@@ -34,7 +34,7 @@ class TablePrinter:
                 ]
                 self._line(_HEADING)
             self._line(cells)
-            for row in self._spool.rows(change.kept) if self._spool else ():
+            for row in self._spool.rows(change.kept, change.columns) if self._spool else ():
                 self._out.write(f"    {as_json(row)}\n")
 
     def _line(self, cells: tuple[str, ...]) -> None:
@@ -71,7 +71,7 @@ class JsonPrinter:
             self._count += 1
             if self._spool:
                 self._out.write(', "changes": [')
-                for number, row in enumerate(self._spool.rows(change.kept)):
+                for number, row in enumerate(self._spool.rows(change.kept, change.columns)):
                     self._out.write(f"{',' if number else ''}\n    {as_json(row)}")
                 self._out.write("\n  ]")
             self._out.write("}")

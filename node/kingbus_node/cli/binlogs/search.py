@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 import click
 from click.core import ParameterSource
 
-from kingbus_node.binlog.table_names import ChangeKind, TablePattern
+from kingbus_node.binlog.table_names import ChangeKind
+from kingbus_node.cli.binlogs.criteria import (
+    column_option,
+    parse_criteria,
+    source_option,
+    time_option,
+    type_option,
+    until_option,
+)
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import FILE, archive_option, default_directory, table_option
+from kingbus_node.cli.options import FILE, archive_option, default_directory, defaults_file_option, table_option
 from kingbus_node.cli.output import printable, size, utc
-from kingbus_node.cli.times import parse_range
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
 
 if TYPE_CHECKING:
@@ -27,15 +37,10 @@ _SECOND: Final = 1_000_000
 
 @click.command()
 @table_option("Only this table")
-@click.option(
-    "--type", "kinds", type=click.Choice([kind.value for kind in ChangeKind], case_sensitive=False), multiple=True,
-    help="Only this kind of change. TRUNCATE and DROP are ddl. Repeatable.",
-)  # fmt: skip
-@click.option(
-    "--time", "when", metavar="TIME",
-    help="Only commits at or after TIME: 2026-12-22T14:03, 14:03, 'yesterday 14:03', or an age such as 2h.",
-)  # fmt: skip
-@click.option("--until", metavar="TIME", help="Only commits before TIME, as in --time 'Tuesday 14:00' --until 14:05.")
+@column_option("--column", "columns", "Only updates that changed this column")
+@type_option
+@time_option
+@until_option
 @click.option(
     "--min-rows", type=click.IntRange(min=0), default=0, metavar="N",
     help="Only changes of at least N rows, and those whose number of rows is unknown.",
@@ -47,6 +52,8 @@ _SECOND: Final = 1_000_000
     help="Search the archive that this file names: a node's configuration file, or only its `archive` section.",
 )  # fmt: skip
 @archive_option
+@defaults_file_option
+@source_option
 @click.option(
     "-o", "--output", "form", type=click.Choice(["table", "json"]), default="table", show_default=True,
     help="The output format.",
@@ -57,12 +64,14 @@ def search(
     job: JobOptions,
     form: str,
     tables: Sequence[str],
+    columns: Sequence[str],
     kinds: Sequence[str],
     when: str | None,
     until: str | None,
     min_rows: int,
     rows: bool,
     from_archive: bool,
+    source: Address | None,
 ) -> None:
     """List the transactions that changed a table, oldest first, with the GTID for kingbus binlogs undo.
 
@@ -71,6 +80,8 @@ def search(
 
     A time without a zone is in this machine's time zone. The output shows all times in UTC. ROWS is ? if the binlog has
     the statement instead of its rows. The command exits with 1 if part of the range could not be searched.
+
+    If the binlog lacks the names of columns, --column logs in to the source to read them.
     """
     choosing = {
         "--config": job.config is not None,
@@ -80,22 +91,19 @@ def search(
     option = next((name for name, is_given in choosing.items() if is_given), None)
     if option:
         _check_archive_option(option)
-    patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]  # binlogs lack lower_case_table_names
-    since, end = (None if at is None else round(at * _SECOND) for at in parse_range(when, until))
+    criteria = replace(parse_criteria(tables, kinds, columns, when, until), min_rows=min_rows)
     with needs_node_extra():
         from kingbus_node.jobs.recovery.search.job import SearchRequest, search_binlogs
-        from kingbus_node.jobs.recovery.search.model import Criteria
         from kingbus_node.jobs.recovery.search.spool import Spool
-    criteria = Criteria(patterns, frozenset(map(ChangeKind, kinds or ChangeKind)), since, end, min_rows)
     try:
         with (
             job.running() as context,
             interruptible(),
             closing(Spool()) if rows else nullcontext() as spool,
         ):
-            request = SearchRequest(criteria, bool(option), spool)
+            request = SearchRequest(criteria, bool(option), spool, source)
             result = search_binlogs(context, request)
-            matches, gaps, undoable = _print_found(request, result, form)
+            matches, gaps, hints = _print_found(request, result, form)
     except click.ClickException as error:
         if isinstance(error.__cause__, BrokenPipeError):
             raise error.__cause__ from None  # click ends quietly
@@ -107,8 +115,9 @@ def search(
         )
     for line in _summary(request, result, matches, option):
         _tell(line)
-    if undoable and form == "table" and not option:
-        _tell(f"To take a transaction back: kingbus binlogs undo {undoable if matches == 1 else 'GTID'}")
+    only = "".join(f" --column {shlex.quote(column)}" for column in columns)
+    for hint in filter(None, hints) if form == "table" and not option else ():
+        _tell(hint.format((hints[hint] if matches == 1 else "GTID") + only))
     if any("%" in table for table in tables) and not matches:
         _tell("In --table, % is an ordinary character. The wildcard is *.")
     if gaps:
@@ -125,24 +134,25 @@ def _check_archive_option(option: str) -> None:
         raise click.UsageError(f"give only one of --admin, to search a cluster, and {option}, to search its archive")
 
 
-def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, str]:
-    """Return the numbers of matches and of gaps, and the last transaction that an undo could take back, if any."""
+def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, dict[str, str]]:
+    """Return the numbers of matches and of gaps, and each way back with the last transaction that it fits."""
+    from kingbus_node.cli.binlogs.hints import way_back
     from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
     from kingbus_node.jobs.recovery.search.model import Gap, Match
 
-    matches, gaps, undoable = 0, 0, ""
+    matches, gaps, hints = 0, 0, {}
     with closing((JsonPrinter if form == "json" else TablePrinter)(sys.stdout, request.spool)) as printer:
         for found in result.found:
             if isinstance(found, Match):
                 printer.print(found)
                 matches += 1
-                undoable = found.name if all(change.rows for change in found.changes) else undoable
+                hints[way_back(found)] = found.name
             elif isinstance(found, Gap):
                 _tell(f"Gap: {found.reason}")
                 gaps += 1
             else:
                 _tell(f"Note: {found.text}")
-    return matches, gaps, undoable
+    return matches, gaps, hints
 
 
 def _summary(request: SearchRequest, result: SearchResult, matches: int, option: str | None) -> Iterator[str]:
@@ -156,7 +166,7 @@ def _summary(request: SearchRequest, result: SearchResult, matches: int, option:
         found = {0: "No transaction matches", 1: "1 transaction matches"}.get(matches, f"{matches} transactions match")
         yield f"{found}, in {size(searched.scanned)} of binlogs from {first} to {last}."
         if result.binlogs.starts_at_oldest and criteria.since is not None and criteria.since < searched.first:
-            hint = "" if archived else " If it has an archive, --config also searches files that were purged."
+            hint = "" if archived else " If it has an archive, --from-archive also searches files that were purged."
             yield f"The range starts before the oldest binlog: {place} has no transaction before {first}.{hint}"
     if archived and (criteria.until is None or (searched.last or 0) < criteria.until):
         yield f"Later commits may not be archived yet. Without {option}, the search reads them from the cluster."

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kingbus_node.binlog.commit_time import CommitTime
 from kingbus_node.binlog.stream import EventBlock
-from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
+from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern, TableName, TablePattern
 
 
 class Run(NamedTuple):
@@ -41,8 +41,11 @@ class Criteria:
     since: int | None = None
     until: int | None = None  # exclusive
     min_rows: int = 0
+    columns: Sequence[ColumnPattern] = ()  # only the updates that have changed one; see `columns.ColumnFilter`
 
     def wants_table(self, name: TableName) -> bool:
+        if self.columns and not any(pattern.table.may_match(name) for pattern in self.columns):
+            return False
         return not self.tables or any(pattern.may_match(name) for pattern in self.tables)
 
     def wants_time(self, commit: CommitTime) -> bool:
@@ -59,6 +62,7 @@ class Change:
     statement: str | None = None  # the start of the first statement, if statements were logged instead of rows
     note: str | None = None  # why `rows` is unknown, if not for that reason
     kept: array[int] = field(default_factory=lambda: array("Q"))  # its events in a `spool.Spool`
+    columns: frozenset[int] | None = None  # only the rows count in which one of these has changed
 
 
 class Match(NamedTuple):
@@ -81,3 +85,4 @@ class Note(NamedTuple):
     """Something that the user should know about the matches."""
 
     text: str
+    rolled_back: str = ""  # the name of the match, if the note says that it never took effect

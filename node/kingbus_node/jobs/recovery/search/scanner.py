@@ -30,12 +30,13 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import XaPrepare, gtid_text, parse_incident
 from kingbus_node.binlog.fragments import Fragments
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
+from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter, read_rows
 from kingbus_node.binlog.scan import Bools, Ints, gather
 from kingbus_node.binlog.statements import is_begin_or_commit
 from kingbus_node.binlog.stream import EventBlock, LargeEvent, Reader, end_position, split_events, unpack_payload
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap, mapped_name
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
+from kingbus_node.jobs.recovery.search.columns import MAX_COMPARED, ColumnFilter, changes_columns
 from kingbus_node.jobs.recovery.search.model import Change, Criteria, Gap, IncompleteError, Match, Note, Run
 from kingbus_node.jobs.recovery.search.spool import Spool
 
@@ -90,11 +91,13 @@ class _Transaction:
 class Scanner:
     """Scans runs in the order of the log. A match's events are in `spool` until the next result is requested."""
 
-    def __init__(self, criteria: Criteria, spool: Spool | None, watch: Watcher | None = None) -> None:
+    def __init__(
+        self, criteria: Criteria, spool: Spool | None, watch: Watcher | None = None, columns: ColumnFilter | None = None
+    ) -> None:
         """`watch` is shown the statements of all transactions, matching or not. It may miss BEGIN and COMMIT."""
         self.scanned = 0  # bytes
         self.last: FilePosition | None = None  # where the last transaction starts that was read
-        self._watch = watch
+        self._watch, self._columns = watch, columns
         self._criteria = criteria
         self._spool = spool
         self._skipped = _WITHOUT_CHANGES | {code for code, kind in ROW_EVENTS.items() if kind not in criteria.kinds}
@@ -303,7 +306,11 @@ class Scanner:
             large = None if large is None else self._spool.event(key)[2]
         try:
             counter = table.counter = table.counter or RowCounter(TableMap.parse(table.definition, self._flavor))
-            rows = counter.count(event) if large is None else counter.count_stream(large)
+            if self._columns is None or not self._is_in_range(txn):
+                rows = counter.count(event) if large is None else counter.count_stream(large)
+            else:
+                change.columns = self._columns.positions(counter.table, FilePosition(self._file, txn.position))
+                rows = _count_changed(change, counter.table, large or Reader([event]))
         except BinlogError as error:
             change.rows, change.note = None, f"cannot count the rows: {error}"
         else:
@@ -323,6 +330,9 @@ class Scanner:
         for table, kinds in changed_tables(statement):
             kind = next((kind for kind in kinds if kind in self._criteria.kinds), None)
             if kind is not None and self._wants(table):
+                place = FilePosition(self._file, txn.position)
+                if self._columns and self._is_in_range(txn) and not self._columns.may_have(table, place):
+                    continue
                 change = self._change(txn, table, kind)
                 change.rows, change.statement = None, change.statement or statement.text[:_SUMMARY]
                 if key is not None and key not in change.kept[-1:]:
@@ -334,11 +344,14 @@ class Scanner:
         if xid in self._prepared:
             if (matched := self._prepared.pop(xid)) and ended[1] == b"ROLLBACK":
                 name = gtid_text(txn.event, bool(self._trailer)) or f"{self._file}:{txn.position}"
-                self._results.append(Note(f"{matched} was prepared, and then rolled back by {name}"))
+                self._results.append(Note(f"{matched} was prepared, and then rolled back by {name}", matched))
         elif ended[1] == b"COMMIT" and (kinds := self._criteria.kinds - {ChangeKind.DDL}):
             change = self._change(txn, ANY_TABLE, max(kinds))
             change.rows, change.statement = None, statement.text
             change.note = "its changes were prepared before the searched range"
+
+    def _is_in_range(self, txn: _Transaction) -> bool:
+        return self._criteria.wants_time(application_commit_time(txn.event, bool(self._trailer)))
 
     def _change(self, txn: _Transaction, table: TableName, kind: ChangeKind) -> Change:
         return txn.changes.get((table, kind)) or txn.changes.setdefault((table, kind), Change(table, kind))
@@ -348,7 +361,7 @@ class Scanner:
         if self._fragments.is_open:
             self._fragments.clear()
             self._report_gap("a fragmented row event without its last fragment")
-        txn, self._txn, least = self._txn, None, self._criteria.min_rows
+        txn, self._txn, least = self._txn, None, max(1, self._criteria.min_rows)
         if txn is not None:
             name = None
             changes = [change for change in txn.changes.values() if change.rows is None or change.rows >= least]
@@ -366,6 +379,15 @@ class Scanner:
     def _take_results(self) -> list[Gap | Note]:
         results, self._results = self._results, []
         return results
+
+
+def _count_changed(change: Change, table: TableMap, event: Reader) -> int:
+    """Count the updates of `change.columns`, or note that those are unknown."""
+    if change.columns is None:
+        change.rows, change.note = None, "cannot tell which columns have changed: the table may have been altered since"
+    if not change.columns:
+        return 0
+    return sum(changes_columns(row, change.columns) for row in read_rows(table, event, MAX_COMPARED))
 
 
 def _refuse_nesting(code: int) -> None:

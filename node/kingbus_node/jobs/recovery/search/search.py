@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from kingbus_node.binlog.commit_time import SECOND, CommitTime
+from kingbus_node.jobs.recovery.search.columns import ColumnFilter
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Match, Note, Run
-from kingbus_node.jobs.recovery.search.scanner import Scanner
+from kingbus_node.jobs.recovery.search.scanner import Scanner, Watcher
 from kingbus_node.jobs.recovery.search.spool import Spool
 
 _MAX_DISORDER: Final = 60 * SECOND
@@ -17,10 +18,18 @@ _MAX_DISORDER: Final = 60 * SECOND
 class Search:
     """One search. Its times are the commit times of transactions that were read, in Unix microseconds."""
 
-    def __init__(self, criteria: Criteria, spool: Spool | None = None) -> None:
+    def __init__(
+        self,
+        criteria: Criteria,
+        spool: Spool | None = None,
+        *,
+        columns: ColumnFilter | None = None,
+        watch: Watcher | None = None,
+        tick: Callable[[], None] = lambda: None,
+    ) -> None:
         """With a `spool`, the events of each match are in it until the next result is requested."""
-        self._criteria = criteria
-        self._scanner = Scanner(criteria, spool)
+        self._criteria, self._tick = criteria, tick
+        self._scanner = Scanner(criteria, spool, watch, columns)
         self.first: int | None = None
         self.last: int | None = None
 
@@ -41,6 +50,7 @@ class Search:
                 elif not isinstance(found, CommitTime):
                     yield found
                 else:
+                    self._tick()
                     yield from (gap for gap in gaps if since is None or found.reaches(since) or not gap.is_placed)
                     gaps = []
                     is_late = until is not None and found.time >= until + _MAX_DISORDER

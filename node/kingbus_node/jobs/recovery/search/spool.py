@@ -14,6 +14,7 @@ from kingbus_node.binlog.rows import read_rows
 from kingbus_node.binlog.stream import CHUNK, Reader
 from kingbus_node.binlog.table_map import TableMap
 from kingbus_node.binlog.values import Value, decode_row, is_padding_unknown
+from kingbus_node.jobs.recovery.search.columns import changes_columns
 
 _IN_MEMORY: Final = 16 << 20  # bytes; the rest goes to a temporary file without a name
 _MAX_VALUE: Final = 1 << 20  # the bytes of a value that are shown
@@ -51,22 +52,26 @@ class Spool:
         chunks = (self._file.read(min(CHUNK, size - at)) for at in range(0, size, CHUNK))
         return definition, Flavor.MARIADB if mariadb else Flavor.MYSQL, Reader(chunks)
 
-    def rows(self, keys: Iterable[int]) -> Iterator[dict[str, Value]]:
-        """Yield the decoded rows of events. A statement becomes ``statement``, and a failure to decode ``error``."""
+    def rows(self, keys: Iterable[int], columns: frozenset[int] | None = None) -> Iterator[dict[str, Value]]:
+        """Yield the decoded rows of events. A statement becomes ``statement``, and a failure to decode ``error``.
+        With `columns`, yield only the updates that have changed one of them.
+        """
         for key in keys:
             definition, flavor, event = self.event(key)
             try:
                 if definition:
-                    yield from self._decode(TableMap.parse(definition, flavor), event)
+                    yield from self._decode(TableMap.parse(definition, flavor), event, columns)
                 else:
                     statement = Statement.read(event)
                     yield {"statement": f"{statement.text}…" if statement.truncated else statement.text}
             except BinlogError as error:
                 yield {"error": str(error)}
 
-    def _decode(self, table: TableMap, event: Reader) -> Iterator[dict[str, Value]]:
+    def _decode(self, table: TableMap, event: Reader, columns: frozenset[int] | None) -> Iterator[dict[str, Value]]:
         may_guess = any(column.width and column.collation is None for column in table.columns)
         for row in read_rows(table, event, _MAX_VALUE):
+            if columns is not None and not changes_columns(row, columns):
+                continue
             if may_guess and not self.has_guessed_padding:
                 cells = (*(row.before or ()), *(row.after or ()))
                 self.has_guessed_padding = any(is_padding_unknown(table.columns[cell.column], cell) for cell in cells)

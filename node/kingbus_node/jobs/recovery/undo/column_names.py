@@ -1,0 +1,88 @@
+"""Name the columns of old row events, from the source's present tables and the DDL in the log since."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import cache, lru_cache
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import Statement, changed_tables
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.table_map import TableMap
+from kingbus_node.binlog.table_names import ChangeKind, TableName
+from kingbus_node.dbserver.facts.tables import read_table
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Run
+from kingbus_node.jobs.recovery.search.search import Search
+from kingbus_node.jobs.recovery.undo.alterations import altered_tables
+from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
+from kingbus_node.jobs.recovery.undo.migrations.table import Conversion, PresentTable
+from kingbus_node.jobs.recovery.undo.migrations.values import UncertainError
+
+_CACHED_TABLES: Final = 256
+
+
+class SourceColumns:
+    """The `search.columns.ColumnNames` of a cluster. Call `read_ddl` first. Methods raise ServerError."""
+
+    def __init__(self, criteria: Criteria, log_in: Callable[[], Queries]) -> None:
+        """`log_in` is called once, and only if the log cannot tell. It may call `read_ddl` again."""
+        self._criteria, self._server = criteria, cache(log_in)
+        self._ddl: dict[FilePosition, Statement] = {}
+        self._has_gap = False
+        self._history = lru_cache(_CACHED_TABLES)(self._find_history)
+        self._present = lru_cache(_CACHED_TABLES)(self._read_present)
+        self._logged = lru_cache(_CACHED_TABLES)(self._find_logged)
+
+    def read_ddl(self, binlogs: Iterable[Run | Gap], tick: Callable[[], None] = lambda: None) -> None:
+        """Read the log from the start of the search to its end."""
+        criteria = replace(self._criteria, kinds=frozenset(), until=None)
+        for found in Search(criteria, watch=self._watch, tick=tick).run(binlogs):
+            self._has_gap |= isinstance(found, Gap)
+        self._history.cache_clear()
+
+    def present(self, table: TableName, place: FilePosition) -> tuple[str, ...] | None:
+        names = self._present(table)
+        return None if self._has_gap or None in self._later(table, place) else names
+
+    def logged(self, table: TableMap, place: FilePosition) -> tuple[str, ...] | None:
+        if table.columns[0].name is not None and not any(self._later(table.name, place)):
+            return tuple(column.name or "" for column in table.columns)
+        if self.present(table.name, place) is None:
+            return None
+        return self._logged(table, len(self._later(table.name, place)))
+
+    def _watch(self, statement: Statement, _name: str, place: FilePosition) -> None:
+        changes = changed_tables(statement)
+        if any(kinds[0] is ChangeKind.DDL and self._criteria.wants_table(table) for table, kinds in changes):
+            self._ddl[place] = statement
+
+    def _later(self, table: TableName, place: FilePosition) -> list[Migration | None]:
+        return [migration for at, migration in self._history(table) if at.reaches(place)]
+
+    def _find_history(self, table: TableName) -> list[tuple[FilePosition, Migration | None]]:
+        """Return the DDL that may have changed a table's columns, in order. None stands for an unknown change."""
+        history: list[tuple[FilePosition, Migration | None]] = []
+        for place in sorted(self._ddl, key=lambda place: place.order):
+            statement = self._ddl[place]
+            if altered_tables(statement, [table], str.lower):  # in another letter case, it may be another table
+                alter = altered_tables(statement, [table], str).get(table)
+                history.append((place, alter and Migration(str(place), alter)))
+        return history
+
+    def _read_present(self, table: TableName) -> tuple[str, ...] | None:
+        definition = read_table(self._server(), table)
+        return None if definition is None else tuple(column.name for column in definition.columns)
+
+    def _find_logged(self, table: TableMap, later: int) -> tuple[str, ...] | None:
+        """`later`: the number of migrations since. A column that they have dropped gets ''."""
+        history = self._history(table.name)
+        migrations = [migration for _, migration in history[len(history) - later :] if migration]
+        try:
+            present = PresentTable(self._server(), table.name)
+            sources = Conversion(present, migrations, table).sources
+        except UncertainError:
+            return None
+        names = {source: column.name for source, column in zip(sources, present.columns, strict=True)}
+        return tuple(names.get(position, "") for position in range(len(table.columns)))
