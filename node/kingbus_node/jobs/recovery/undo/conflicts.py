@@ -86,7 +86,9 @@ class ConflictFile:
         subject = "".join(part.digest for part in mistake.parts) + choice
         digest = hashlib.sha256(subject.encode(errors="surrogateescape")).hexdigest()[:12]
         self.path = (directory / f"undo-conflicts-{digest}.jsonl").absolute()
-        self._left = {(part.origin.name, str(part.table)): part.left for part in mistake.parts}
+        self._left = {
+            (part.origin.name, str(part.table)): min([part.left, *part.left_in.values()]) for part in mistake.parts
+        }
 
     def save(self, changes: Iterable[SkippedChange]) -> None:
         """Write a private file with the changes that earlier runs have skipped, and with these. Raises OSError."""

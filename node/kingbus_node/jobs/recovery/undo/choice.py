@@ -1,0 +1,310 @@
+"""Narrow a mistake to the kinds of change and the columns that the user has chosen, and that are not yet undone.
+
+An update is replaced by one that has changed only those columns. So what is not chosen looks like later work to the
+rest of the undo, and keys need no special case.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
+from itertools import chain, groupby, pairwise
+from operator import attrgetter, ne
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from kingbus_node.binlog.columns import ImageColumns
+from kingbus_node.binlog.invert import MappedTable, RowRun
+from kingbus_node.binlog.scan import Bools
+from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern, TableName, column_name
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.facts.tables import read_table
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, Piece
+from kingbus_node.jobs.recovery.undo.records import DELETES, INSERTS, WHOLE, column_scope
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+from kingbus_node.util.listing import list_some
+
+_ROWS_AT_ONCE: Final = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The options --type, --column and --keep-column. Without any, everything is chosen."""
+
+    kinds: frozenset[ChangeKind] = frozenset()
+    columns: Sequence[ColumnPattern] = ()
+    kept: Sequence[ColumnPattern] = ()
+
+    def __str__(self) -> str:
+        """Return the options in a fixed order; '' if there are none."""
+        options = {"--type": self.kinds, "--column": self.columns, "--keep-column": self.kept}
+        return " ".join(sorted(f"{name} {value}" for name, values in options.items() for value in values))
+
+    def undoes(self, table: TableName, column: str) -> bool:
+        is_named = not self.columns or any(pattern.matches(table, column) for pattern in self.columns)
+        return is_named and not any(pattern.matches(table, column) for pattern in self.kept)
+
+    def kinds_in(self, origin: Origin) -> frozenset[ChangeKind]:
+        """Return the kinds of row change to undo. A statement or a delete that is chosen has all its effects undone."""
+        if self.columns:
+            return frozenset([ChangeKind.UPDATE])
+        is_whole = not self.kinds or all(map(self.kinds.intersection, origin.transaction.kinds))
+        return frozenset(ChangeKind) if is_whole else self.kinds
+
+    def select_transactions(self, mistake: Mistake) -> None:
+        """Forget the transactions that have no chosen kind of change. Raises OperationError if none remains."""
+        if not self.kinds and not self.columns:
+            return
+        kinds = self.kinds or frozenset(ChangeKind) - {ChangeKind.DDL}  # a delete can cascade to a column
+        mistake.origins[:] = [
+            origin
+            for origin in mistake.origins
+            if not origin.transaction.kinds or any(map(kinds.intersection, origin.transaction.kinds))
+        ]
+        if not mistake.origins:
+            raise OperationError(f"the transactions have no change for {self}. See `kingbus binlogs search`")
+
+    def select_tables(self, server: Queries, mistake: Mistake) -> None:
+        """Leave nothing to undo in the tables that have no chosen change, so that they cause no refusal. Raises
+        OperationError for a name that matches no column, and ServerError.
+        """
+        if not str(self):
+            return
+        names = {part.table for part in mistake.parts}
+        tables = {name: read_table(server, name) for name in names}
+
+        def tables_with(pattern: ColumnPattern) -> set[TableName]:
+            found = {
+                name
+                for name, table in tables.items()
+                if pattern.table.may_match(name)
+                and (not table or any(pattern.matches(name, one.name) and not one.formula for one in table.columns))
+            }
+            if not found:
+                raise OperationError(
+                    f"{pattern} is no column of the changed tables ({list_some(sorted(map(str, names)))}), or is a "
+                    "generated one, which follows its inputs. Check the name"
+                )
+            return found
+
+        named = {name for pattern in (*self.columns, *self.kept) for name in tables_with(pattern)}
+        for part in mistake.parts:
+            counts, kinds = part.origin.transaction.counts, self.kinds_in(part.origin)
+            if part.left and part.columns is not None:
+                self._check_difference(part, has_column=part.table in named)
+            if (self.columns and part.table not in named) or not any(counts[part.table, kind] for kind in kinds):
+                part.left = 0
+
+    def _check_difference(self, part: Part, *, has_column: bool) -> None:
+        """Refuse to choose by what a spare server does not show. It has only the rows before and after."""
+        transaction = part.origin.transaction
+        if not self.columns and len(self.kinds_in(part.origin)) < len(ChangeKind):
+            reason = "has changes of several types, which a spare server cannot tell apart. Leave out --type"
+            raise transaction.cannot_undo(Obstacle.STATEMENT, reason)
+        replaces = all(transaction.counts[part.table, kind] for kind in (ChangeKind.INSERT, ChangeKind.DELETE))
+        only_replaces = {(ChangeKind.INSERT,), (ChangeKind.DELETE,)}
+        if has_column and replaces and transaction.kinds != only_replaces:
+            raise transaction.cannot_undo(
+                Obstacle.STATEMENT,
+                f"may have updated rows of {part.table} that a spare server shows as deleted and inserted, because "
+                "they have another key or none. Leave out --column and --keep-column for that table",
+            )
+
+    def keeping(self, columns: Sequence[str]) -> Choice:
+        return replace(self, kept=[*self.kept, *map(ColumnPattern.parse, columns)])
+
+    @contextmanager
+    def narrowed(
+        self, mistake: Mistake, tables: Mapping[TableName, UndoTable], tick: Callable[[], None]
+    ) -> Iterator[tuple[Mistake, int]]:
+        """Yield the changes to undo, and how many further ones that are chosen were undone by runs with a choice."""
+        if not str(self) and not any(part.left_in for part in mistake.parts):
+            yield mistake, 0
+            return
+        with closing(ChosenChanges(mistake, self, tables)) as chosen:
+            chosen.fill(tick)
+            yield chosen, chosen.undone_before
+
+    def describe(self, tables: Mapping[TableName, UndoTable]) -> Iterator[str]:
+        """Yield the plan's lines about what is chosen."""
+
+        def names(*, kept: bool) -> str:
+            return ", ".join(
+                column_name(table.name, name)
+                for table in tables.values()
+                for name in table.names(table.kept if kept else set(table.plain) - table.kept)
+            )
+
+        if self.columns:
+            yield f"Only updates of {names(kept=False)} are undone. Other columns, inserts and deletes stay."
+            return
+        if self.kinds:
+            yield f"Only changes of the type {' or '.join(sorted(self.kinds))} are undone."
+        if kept := names(kept=True):
+            yield f"Kept, and not compared: {kept}. An inserted row is still deleted, and a deleted one returns whole."
+
+
+class _Columns(NamedTuple):
+    """The columns of some updates, by position."""
+
+    chosen: frozenset[int]
+    done: frozenset[int]  # by earlier runs
+
+
+class ChosenChanges(Mistake):
+    """What is left of the chosen changes of a mistake. A piece keeps its `row`, and has a new step."""
+
+    def __init__(self, whole: Mistake, choice: Choice, tables: Mapping[TableName, UndoTable]) -> None:
+        """Also tell the tables which columns are kept."""
+        super().__init__(())
+        self.origins, self.largest_row, self.savepoints = whole.origins, whole.largest_row, whole.savepoints
+        self.undone_before = 0  # the chosen changes that runs with a choice have undone or skipped
+        self._complete, self._tables_by_name = whole, tables
+        self._counts: Counter[tuple[TableName, ChangeKind]] = Counter()
+        self._scopes: dict[tuple[TableName, tuple[int | None, ...]], dict[int, int]] = {}
+        self._offsets: list[int] = []
+        for table in tables.values():
+            table.kept = frozenset(at for at in table.plain if not choice.undoes(table.name, table.fields[at].name))
+            table.is_narrowed, table.mixed = bool(table.kept), frozenset()
+        left = [part for part in whole.parts if part.left]
+        self._numbers = {part: number for number, part in enumerate(left)}
+        self._parts = [
+            Part(part.origin, part.table, columns=part.columns, scope=self._scope(part, choice)) for part in left
+        ]
+
+    def _scope(self, part: Part, choice: Choice) -> int:
+        table, kinds = self._tables_by_name[part.table], choice.kinds_in(part.origin)
+        if not table.kept and len(kinds) == len(ChangeKind):
+            return WHOLE
+        columns = sum(scope for at, scope in self._column_scopes(part).items() if at not in table.kept)
+        scopes = {ChangeKind.INSERT: INSERTS, ChangeKind.DELETE: DELETES, ChangeKind.UPDATE: columns}
+        return sum(scope for kind, scope in scopes.items() if kind in kinds)
+
+    def _column_scopes(self, part: Part) -> dict[int, int]:
+        """Return the scope of each column that a part has logged, by its present position."""
+        key, plain = (part.table, part.sources), self._tables_by_name[part.table].plain
+        if key not in self._scopes:
+            logged = {at: part.sources[at] if part.sources else at for at in plain}
+            self._scopes[key] = {at: column_scope(old) for at, old in logged.items() if old is not None}
+        return self._scopes[key]
+
+    def fill(self, tick: Callable[[], None]) -> None:
+        """Go through the mistake once, and store the result."""
+        for batch in self._complete.batches(_ROWS_AT_ONCE):
+            records = []
+            for part, row, _, run in sorted(self._narrow(batch.pieces), key=attrgetter("step"), reverse=True):
+                own = self._parts[self._numbers[part]]
+                own.rows = own.left = own.left + run.rows
+                self._counts[part.table, run.kind] += run.rows
+                size = sum(sum(map(len, images)) for images in (run.before, run.after) if images)
+                number = self.maps.setdefault(run.table, len(self.maps))
+                records.append((self._numbers[part], row, size, number, run.before, run.after, run.hides_cascades))
+            self._offsets.append(self._file.tell())
+            pickle.dump(records, self._file)
+            tick()
+
+    @property
+    def parts(self) -> list[Part]:
+        return self._parts
+
+    def counts(self) -> Counter[tuple[TableName, ChangeKind]]:
+        return Counter(dict(reversed(self._counts.items())))
+
+    def _pieces(self) -> Iterator[tuple[Piece, int]]:
+        maps, step = list(self.maps), self._counts.total()
+        for offset in self._offsets:
+            self._file.seek(offset)
+            for part, row, size, number, *fields in pickle.load(self._file):  # noqa: S301 - our own file
+                run = RowRun(maps[number], *fields)
+                step -= run.rows
+                yield Piece(self._parts[part], row, step, run), size
+
+    def _narrow(self, pieces: Sequence[Piece]) -> Iterator[Piece]:
+        updates: dict[tuple[MappedTable, _Columns], list[Piece]] = defaultdict(list)
+        for piece, done in chain.from_iterable(map(_split_by_progress, pieces)):
+            scope, kind = self._parts[self._numbers[piece.part]].scope, piece.run.kind
+            if scope == WHOLE and not done:
+                yield piece
+            elif kind is ChangeKind.UPDATE:
+                scopes = self._column_scopes(piece.part).items()
+                columns = _Columns(*(frozenset(at for at, own in scopes if own & some) for some in (scope, done)))
+                updates[piece.run.table, columns].append(piece)
+            elif chosen := scope & (INSERTS if kind is ChangeKind.INSERT else DELETES):
+                if chosen & done:
+                    self.undone_before += piece.run.rows
+                else:
+                    yield piece
+        for (_, columns), alike in updates.items():
+            yield from self._narrow_updates(alike, columns)
+
+    def _narrow_updates(self, pieces: Sequence[Piece], columns: _Columns) -> Iterator[Piece]:
+        table = self._tables_by_name[pieces[0].part.table]
+        table.is_narrowed |= bool(columns.done)
+        updates, restored = _Updates(table, pieces), columns.chosen | columns.done
+        is_left = updates.change(columns.chosen - columns.done)
+        self.undone_before += int((updates.change(columns.chosen) & ~is_left).sum())
+        if not is_left.any():
+            return
+        for _, inputs in table.formulas:
+            if (is_left & updates.change(inputs & restored) & updates.change(inputs - restored)).any():
+                table.mixed |= inputs - restored
+        before, after = updates.undone_in(restored), updates.undone_in(columns.done)
+        start, flags = 0, is_left.tolist()
+        for part, row, step, run in pieces:
+            first = start
+            for is_wanted, alike in groupby(flags[first : first + run.rows]):
+                end = start + len(list(alike))
+                if is_wanted:
+                    narrowed = RowRun(run.table, before[start:end], after[start:end], run.hides_cascades)
+                    yield Piece(part, row + start - first, step + start - first, narrowed)
+                start = end
+
+
+def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
+    """Cut a piece where earlier runs have stopped, and yield each portion with the scope that is done in it."""
+    records, rows = piece.part.left_in, piece.run.rows
+    if not records:
+        yield piece, 0
+        return
+    cuts = {left - piece.row for left in records.values() if 0 < left - piece.row < rows}
+    for start, end in pairwise([0, *sorted(cuts), rows]):
+        done = 0
+        for scope, left in records.items():
+            done |= scope if left <= piece.row + start else 0
+        yield piece.take(start, end), done
+
+
+class _Updates:
+    """Updates of one table, column by column."""
+
+    def __init__(self, table: UndoTable, pieces: Sequence[Piece]) -> None:
+        self._mapped, self._inputs = pieces[0].run.table, dict(table.formulas)
+        self._after = [image for piece in pieces for image in piece.run.after or ()]
+        before = [image for piece in pieces for image in piece.run.before or ()]
+        self._both = ImageColumns(self._mapped, self._after + before)
+        self._changes: dict[int, Bools] = {}
+
+    def change(self, positions: frozenset[int]) -> Bools:
+        """Return for each update whether it changes one of these columns."""
+        rows = len(self._after)
+        found = np.zeros(rows, np.bool_)
+        for at in positions:
+            if at not in self._changes:
+                values = self._both.values(at)
+                self._changes[at] = np.fromiter(map(ne, values[:rows], values[rows:]), np.bool_, rows)
+            found |= self._changes[at]
+        return found
+
+    def undone_in(self, positions: frozenset[int]) -> list[bytes]:
+        """Return the updated rows with the old values of these columns, and of those that are computed from them."""
+        if not positions:
+            return self._after
+        new = np.arange(len(self._after))
+        is_old = {at: self.change(positions & self._inputs.get(at, {at})) for at, _ in self._mapped.columns}
+        return self._both.blend({at: np.where(old, new + len(new), new) for at, old in is_old.items()})

@@ -1,0 +1,161 @@
+"""Find the transactions to undo with a search, and leave out those of undos.
+
+A range with an open end, or one that is given as an age, has moved by the second run. So each transaction of its undo
+records the range in a savepoint, ``kingbus_undo_range_WORDS_START_LAST``, and the same search then keeps to that.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.commit_time import SECOND
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.statement_kind import statement_kind
+from kingbus_node.binlog.table_names import ChangeKind
+from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
+from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
+from kingbus_node.jobs.recovery.search.columns import ColumnFilter
+from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Match
+from kingbus_node.jobs.recovery.search.search import Search
+from kingbus_node.jobs.recovery.undo.column_names import SourceColumns
+from kingbus_node.jobs.recovery.undo.mistake import MAX_TRANSACTIONS
+from kingbus_node.util.listing import list_some
+
+_OWN_DDL: Final = re.compile(r"/\* kingbus_undo \*/|_\d{14}_del\b")  # see `lost_tables.staging_name`
+_OWN_SAVEPOINT: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_")
+_RANGE: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_range_([0-9a-f]{12})_([0-9a-f]{1,14})_([0-9a-f]{16})[`\"]?")
+
+
+@dataclass(frozen=True, slots=True)
+class UndoSearch:
+    criteria: Criteria  # with `since`
+    words: str  # the search's options as they were typed, if its range moves with the clock; otherwise ''
+    names_ddl: bool  # --type ddl was given
+
+
+class Matches:
+    """The result of one search. `find` raises CannotUndoError, other OperationErrors, and the errors of the binlogs."""
+
+    def __init__(self, search: UndoSearch, binlogs: ServedBinlogs, session: DbaSession, cluster: ClusterView) -> None:
+        self.savepoints: list[str] = []  # for each transaction of the undo
+        self._search, self._binlogs, self._session, self._cluster = search, binlogs, session, cluster
+        self._criteria = search.criteria
+        self._words = _digest(search.words)[:12]
+        self._last = ""  # the digest of the last match of an earlier run
+        self._undo = ""  # the last transaction so far that belongs to an undo
+        self._found: dict[str, tuple[FilePosition, int]] = {}  # with their commit times
+        self._undos = self._later = 0
+        self._ddl: list[str] = []
+
+    def find(self) -> list[FilePosition]:
+        """Show what has matched, and return where those transactions start."""
+        if self._search.words:
+            statements = Criteria(kinds=frozenset(), since=self._criteria.since)
+            for _ in Search(statements, watch=self._watch_range, tick=self._session.tick).run(
+                self._binlogs.read(statements.since)
+            ):
+                pass  # gaps are judged below, and by `LogSince`
+        self._collect()
+        for line in self._describe():
+            self._session.observer.note(line)
+        if not self._found:
+            raise OperationError("no transaction matches. Check the options with `kingbus binlogs search`")
+        if self._search.words:
+            last = _digest(next(reversed(self._found)))
+            self.savepoints = [f"kingbus_undo_range_{self._words}_{self._criteria.since:x}_{last}"]
+        return [place for place, _ in self._found.values()]
+
+    def _watch_range(self, statement: Statement, _name: str, _place: FilePosition) -> None:
+        if (found := _RANGE.fullmatch(statement.data)) and found[1].decode() == self._words:
+            self._criteria, self._last = replace(self._criteria, since=int(found[2], 16)), found[3].decode()
+
+    def _watch_undos(self, statement: Statement, name: str, _place: FilePosition) -> None:
+        if _OWN_SAVEPOINT.match(statement.data):
+            self._undo = name
+
+    def _collect(self) -> None:
+        criteria, session, columns, has_ended = self._criteria, self._session, None, False
+        if criteria.columns:
+            source = SourceColumns(criteria, lambda: session)
+            source.read_ddl(self._binlogs.read(criteria.since), session.tick)
+            columns = ColumnFilter(criteria.columns, source)
+        search = Search(criteria, columns=columns, watch=self._watch_undos, tick=session.tick)
+        # Files have their times in seconds. One more shows whether the range starts just before the oldest.
+        for found in search.run(self._binlogs.read(max(0, (criteria.since or 0) - SECOND))):
+            if isinstance(found, Gap):
+                if found.is_temporary:
+                    raise OperationError(f"{found.reason}. Nothing was changed. Run the command again")
+                raise CannotUndoError(f"the binlogs have a gap in that range: {found.reason}", Obstacle.NOT_IN_BINLOG)
+            if isinstance(found, Match):
+                self._add(found, has_ended=has_ended)
+                has_ended = has_ended or (bool(self._last) and _digest(found.name) == self._last)
+            else:
+                self._found.pop(found.rolled_back, None)
+        if self._last and not has_ended:
+            raise OperationError("an earlier run of this search had other matches. Give --time and --until as dates")
+        self._check_start(search.first)
+        if columns is not None:
+            columns.check_names()
+
+    def _add(self, match: Match, *, has_ended: bool) -> None:
+        ddl = match.changes[0].statement if all(change.kind is ChangeKind.DDL for change in match.changes) else None
+        if match.name == self._undo or (ddl and _OWN_DDL.search(ddl)):
+            self._undos += 1
+        elif ddl and not self._takes_ddl(ddl):
+            self._ddl.append(match.name)
+        elif has_ended:
+            self._later += 1
+        elif len(self._found) == MAX_TRANSACTIONS:
+            raise CannotUndoError(
+                f"more than {MAX_TRANSACTIONS:,} transactions match, that many by {_time(match.commit.time)}. Undo "
+                "shorter ranges, newest first",
+                Obstacle.TOO_LARGE,
+            )
+        else:
+            self._found[match.name] = FilePosition(match.file, match.position), match.commit.time
+
+    def _takes_ddl(self, text: str) -> bool:
+        """Return whether DDL counts as part of the mistake. A migration in the range does so only on request."""
+        verb, kind, replaces, is_temporary = statement_kind(text, 0)
+        removes = verb == "TRUNCATE" or ((verb == "DROP" or replaces) and kind not in ("INDEX", "TRIGGER"))
+        return not is_temporary and (removes or (self._search.names_ddl and verb != "CREATE"))
+
+    def _check_start(self, first: int | None) -> None:
+        state = self._cluster.state
+        has_past = bool(state.purged) or state.oldest_file > 1 or self._cluster.by_position
+        if has_past and self._binlogs.starts_at_oldest and first is not None and (self._criteria.since or 0) < first:
+            raise CannotUndoError(
+                f"the range starts before the oldest binlog. To undo what is there, give --time {_time(first)}",
+                Obstacle.NOT_IN_BINLOG,
+            )
+
+    def _describe(self) -> Iterator[str]:
+        if times := [time for _, time in self._found.values()]:
+            count = "1 transaction matches" if len(times) == 1 else f"{len(times):,} transactions match"
+            yield f"{count}, from {_time(min(times))} to {_time(max(times))}."
+        if self._last:
+            yield "The range is that of the first run of this search."
+        if self._later:
+            yield f"Later matches, which stay: {self._later:,}. To undo them too, give --time and --until as dates."
+        if self._undos:
+            yield f"Transactions of earlier undos, which stay: {self._undos:,}."
+        if self._ddl:
+            yield f"DDL in the range, which stays: {list_some(self._ddl)}."
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()[:16]
+
+
+def _time(microseconds: int) -> str:
+    seconds, fraction = divmod(microseconds, SECOND)
+    return f"{datetime.fromtimestamp(seconds, UTC).replace(microsecond=fraction, tzinfo=None).isoformat()}Z"
