@@ -153,9 +153,6 @@ class UndoPlan:
                 yield rows
             self.report("Undone", prepared.batch)
 
-    def undo(self, batch: Batch, accept_conflicts: Callable[[], None]) -> int:
-        return self._undo(self._prepare(batch), Overlapped(iter(())), accept_conflicts)
-
     def _undo(self, prepared: _Prepared, following: Overlapped[_Prepared], accept_conflicts: Callable[[], None]) -> int:
         batch, attempts = prepared.batch, 0
         while True:
