@@ -11,7 +11,7 @@ import pickle
 import tempfile
 from array import array
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -29,6 +29,7 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, TransactionReader, single_events
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
+from kingbus_node.jobs.recovery.undo.records import WHOLE, ProgressRecord
 
 MAX_TRANSACTIONS: Final = 50_000
 MAX_EVENT_BYTES: Final = 24 << 20
@@ -75,16 +76,21 @@ class Part:
     columns: Sequence[TableColumn] | None = None  # as the table had them then, if a spare server has shown that
     sources: tuple[int | None, ...] = ()  # after a migration, the old position of each present column that has one
     is_begun_otherwise: bool = False  # an earlier run has numbered the changes in the other way
+    scope: int = WHOLE  # what this run undoes of it; see `records`
+    left_in: dict[int, int] = field(default_factory=dict)  # what earlier runs have left of narrower scopes
 
     def to_record(self, left: int) -> int:
         """Return the number for a savepoint. A difference has other changes than the binlog, in another order."""
         return left if self.columns is None else left + _OF_DIFFERENCE
 
-    def take_record(self, number: int) -> None:
+    def take_record(self, number: int, scope: int = WHOLE) -> None:
         """Take account of a savepoint's number."""
         is_of_difference, left = divmod(number, _OF_DIFFERENCE)
         if is_of_difference == (self.columns is not None) or (is_of_difference and not left):
-            self.left = min(self.left, left)
+            if scope == WHOLE:
+                self.left = min(self.left, left)
+            else:
+                self.left_in[scope] = min(self.left_in.get(scope, left), left)
         else:
             self.is_begun_otherwise = True
 
@@ -144,6 +150,8 @@ class Mistake(TransactionReader):
         self.largest_row = 0  # bytes
         self.other_tables: set[TableName] = set()  # those that no pattern matches
         self.lost: list[LostTable] = []
+        self.savepoints: Sequence[str] = ()  # that each transaction of the undo logs, beside its progress
+        self._places: list[FilePosition] = []  # that have yet to be read, the next one last
         self._patterns = patterns
         self._file = tempfile.TemporaryFile(prefix="kingbus-undo-")  # noqa: SIM115
         self._starts: set[FilePosition] = set()
@@ -157,7 +165,9 @@ class Mistake(TransactionReader):
     ) -> None:
         """Read the transactions. Raises CannotUndoError if one is missing, BinlogError and OSError."""
         self._tick = tick
-        for place in places:
+        self._places = sorted(set(places), key=lambda place: place.order, reverse=True)
+        while self._places:
+            place = self._places[-1]
             if not log.can_start(place) or not self._read_from(log, place, None):
                 raise _missing(f"no transaction starts at {place} in the cluster's binlogs")
         while str(gtids):
@@ -177,6 +187,12 @@ class Mistake(TransactionReader):
         for origin in self.origins:
             counts.update({key: rows for key, rows in origin.transaction.counts.items() if origin.parts[key[0]].left})
         return counts
+
+    def savepoint_names(self, progress: Mapping[Part, int]) -> Iterator[str]:
+        """Yield the names that record how many changes of some parts are left."""
+        yield from self.savepoints
+        for part, left in progress.items():
+            yield from ProgressRecord(part.digest, part.to_record(left), part.scope).names()
 
     def matches(self, table: TableName) -> bool:
         return not self._patterns or any(pattern.may_match(table) for pattern in self._patterns)
@@ -261,7 +277,7 @@ class Mistake(TransactionReader):
                     yield Piece(part, row, step, run), size
 
     def _read_from(self, log: ClusterLog, start: FilePosition, gtids: WantedGtids | None) -> bool:
-        """Read the transaction at `start`, and those of `gtids` that follow closely. Return whether it was there."""
+        """Read the transaction at `start`, and the wanted ones that follow closely. Return whether it was there."""
         position, detour, has_checksum, is_copying, has_found = start.offset, 0, False, False, False
         with closing(log.read_file(start)) as chunks:
             for event in single_events(chunks):
@@ -271,25 +287,32 @@ class Mistake(TransactionReader):
                     self.add(head)
                     if start.offset != FIRST_POSITION:
                         continue
-                elif head[4] in GTID_EVENTS and (gtids is None or gtids.take(head, has_checksum)):
+                elif head[4] in GTID_EVENTS:
                     position = end_position(head, position + size) - size
-                    if gtids is None and position != start.offset:
-                        break
-                    has_found, detour = True, 0
-                    is_copying = self._begin(head, start._replace(offset=position), has_checksum=has_checksum)
+                    place = FilePosition(start.file, position)
+                    if self._take(place) if gtids is None else gtids.take(head, has_checksum):
+                        has_found, detour = True, 0
+                        is_copying = self._begin(head, place, has_checksum=has_checksum)
                 elif is_copying:
                     self.add(event)
                     is_copying = self.is_open
                     if not is_copying:
                         self.origins[-1].end = start._replace(offset=end_position(head, position + size))
                     self._tick()
-                    if not is_copying and (gtids is None or not str(gtids)):
+                    if not is_copying and not (self._is_near(start.file, position) if gtids is None else str(gtids)):
                         break
-                elif gtids is None or (detour := detour + size) > _DETOUR:
+                elif (gtids is None and not has_found) or (detour := detour + size) > _DETOUR:
                     break
                 position += size
         self.expect_end()
         return has_found
+
+    def _take(self, place: FilePosition) -> bool:
+        """Return whether this is the next place to read, and count it as read."""
+        return place in self._places[-1:] and self._places.pop() == place
+
+    def _is_near(self, file: str, position: int) -> bool:
+        return any(place.file == file and place.offset < position + _DETOUR for place in self._places[-1:])
 
     def _begin(self, event: bytes, start: FilePosition, *, has_checksum: bool) -> bool:
         """Begin a transaction, unless it was named twice."""

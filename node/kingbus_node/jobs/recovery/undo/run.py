@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
@@ -27,9 +28,17 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.inversion.tables import MatchedTable
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, describe_counts
 from kingbus_node.jobs.recovery.undo.advice import with_advice
-from kingbus_node.jobs.recovery.undo.conflicts import ConflictFile, SkippedChange, skipped_changes
+from kingbus_node.jobs.recovery.undo.choice import Choice
+from kingbus_node.jobs.recovery.undo.conflicts import (
+    ConflictFile,
+    SkippedChange,
+    columns_to_keep,
+    count_by_column,
+    skipped_changes,
+)
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
+from kingbus_node.jobs.recovery.undo.matches import Matches, UndoSearch
 from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError, follow_migrations
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
@@ -55,6 +64,8 @@ class UndoRequest:
     batch_rows: int
     skip_conflicts: bool
     accept_cascades: bool
+    choice: Choice = field(default_factory=Choice)
+    search: UndoSearch | None = None  # instead of `transactions`
     arguments: Sequence[str] = ()  # as the user gave them, for advice
     spare: Address | None = None  # a server on which a backup gives the rows that the binlog lacks
     spare_defaults_file: Path | None = None  # its login, if that is not the source's
@@ -75,6 +86,8 @@ class UndoResult:
     batches: int = 0
     conflicts: int = 0
     conflict_rows: list[SkippedChange] = field(default_factory=list)  # the first ones
+    conflict_columns: dict[str, int] = field(default_factory=dict)  # the rows in which each was changed again
+    suggested_options: list[str] = field(default_factory=list)  # with which fewer rows conflict
     saved_to: Path | None = None
     is_finished: bool = True  # nothing was left to undo
     failure: CannotUndoError | ConflictsError | None = None
@@ -91,6 +104,7 @@ class UndoRun:
         self.result = UndoResult(session.address)
         self._context, self._request, self._session, self._cluster = context, request, session, cluster
         self._log = ClusterLog(context, cluster)
+        self._savepoints: Sequence[str] = ()
         self._ignores_case = read_variable(session, "lower_case_table_names") != "0"
 
     @collecting_rarely()
@@ -100,6 +114,9 @@ class UndoRun:
         check_source(session, self._cluster)
         session.perform(lambda: session.lock(_LOCK_WAIT, _LOCK), lambda: None)
         wait_for_log(session, self._cluster)
+        if self._request.search is not None:
+            matches = Matches(self._request.search, self._log, session, self._cluster)
+            places, self._savepoints = matches.find(), matches.savepoints
         self._attempt(gtids, places, compares_all=False)
 
     def _attempt(self, gtids: WantedGtids, places: Sequence[FilePosition], *, compares_all: bool) -> None:
@@ -108,6 +125,8 @@ class UndoRun:
         with closing(Mistake(self._request.tables)) as mistake:
             try:
                 mistake.read(self._log, gtids, places, session.tick)
+                mistake.savepoints = self._savepoints
+                self._request.choice.select_transactions(mistake)
                 self._complete(mistake, compares_all=compares_all)
                 self._undo(mistake)
             except CannotUndoError as error:
@@ -143,8 +162,10 @@ class UndoRun:
         since.catch_up(session)
         result.rows_undone_before = sum(part.rows - part.left for part in mistake.parts)
         result.undone_by, result.taken_back_by = since.undone_by, since.taken_back_by
-        file = ConflictFile(self._request.save_dir, mistake)
-        if result.rows_undone_before and file.path.exists():
+        choice = self._request.choice
+        file = ConflictFile(self._request.save_dir, mistake, str(choice))
+        choice.select_tables(session, mistake)
+        if result.undone_by and file.path.exists():
             result.saved_to = file.path
         if not any(part.left for part in mistake.parts):
             return
@@ -153,17 +174,48 @@ class UndoRun:
         migrations = since.hand_over()
         since.check()
         migrated = follow_migrations(session, mistake, migrations)
-        with closing(self._plan(mistake, needs_sql=migrated.needs_sql)) as plan:
-            self._describe(mistake, plan)
-            for line in migrated.notes:
+        with self._plan(mistake, choice, needs_sql=migrated.needs_sql) as (plan, chosen, undone_before):
+            result.rows_undone_before += undone_before
+            if not plan.steps:
+                result.is_finished = True
+                return
+            self._describe(chosen, plan)
+            for line in [*choice.describe(plan.tables), *migrated.notes]:
                 session.observer.note(line)
             plan.check()
-            self._list_conflicts(plan, file)
-            session.perform(lambda: self._carry_out(plan, since, file), plan.show)
+            try:
+                self._list_conflicts(plan, file)
+                session.perform(lambda: self._carry_out(plan, since, file), plan.show)
+            except ConflictsError:
+                with suppress(OperationError):  # then the option would not help
+                    self._suggest(columns_to_keep(plan.ledger), mistake, since, needs_sql=migrated.needs_sql)
+                raise
             if session.observer.dry_run:
                 result.rows = plan.steps - plan.ledger.count_skipped(range(plan.steps))
 
-    def _plan(self, mistake: Mistake, *, needs_sql: bool) -> UndoPlan:
+    def _suggest(self, columns: Sequence[str], mistake: Mistake, since: LogSince, *, needs_sql: bool) -> None:
+        """Check what is left once more with these columns kept, and name the option if fewer rows conflict then."""
+        if not columns:
+            return
+        session, result, choice = self._session, self.result, self._request.choice.keeping(columns)
+        if result.rows:
+            wait_for_log(session, self._cluster)
+            since.catch_up(session)
+        choice.select_tables(session, mistake)
+        with self._plan(mistake, choice, needs_sql=needs_sql) as (trial, _, _):
+            trial.check()
+            left = trial.ledger.count()
+        if left < result.conflicts:
+            result.suggested_options = [word for column in columns for word in ("--keep-column", column)]
+            session.observer.note(
+                f"To resolve {f'all but {left:,}' if left else 'all'} of the conflicts, and leave "
+                f"{', '.join(columns)} unchanged in every row, add "
+                f"{shlex.join(result.suggested_options)}"
+            )
+
+    @contextmanager
+    def _plan(self, mistake: Mistake, choice: Choice, *, needs_sql: bool) -> Iterator[tuple[UndoPlan, Mistake, int]]:
+        """Yield the plan, with the results of `Choice.narrowed`."""
         session = self._session
         maps: dict[TableName, dict[MappedTable, Transaction]] = {}
         for origin in mistake.origins:
@@ -183,16 +235,24 @@ class UndoRun:
                 session, described, searched, compares_json_sizes=has_sizes, computes_columns=needs_sql
             )
             tables[name] = UndoTable(session, matched)
-        self._check_unlogged_changes(mistake, tables, keys)
-        constraints = Constraints(session, mistake, tables)
+        with choice.narrowed(mistake, tables, session.tick) as (chosen, undone_before):
+            self._check_unlogged_changes(chosen, tables, keys)
+            constraints = self._constraints(chosen, tables, keys)
+            writer = Writer(session, inverter, tables, mistake.largest_row)
+            with closing(UndoPlan(session, chosen, tables, constraints, writer, self._request.batch_rows)) as plan:
+                yield plan, chosen, undone_before
+
+    def _constraints(
+        self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
+    ) -> Constraints:
+        constraints = Constraints(self._session, mistake, tables)
         for key in keys:
             parent, child = (
                 next((table for name, table in tables.items() if self._is_same(name, end)), None)
                 for end in (key.parent, key.child)
             )
             constraints.add_foreign_key(key, parent, child)
-        writer = Writer(session, inverter, tables, mistake.largest_row)
-        return UndoPlan(session, mistake, tables, constraints, writer, self._request.batch_rows)
+        return constraints
 
     def _check_unlogged_changes(
         self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
@@ -260,6 +320,9 @@ class UndoRun:
                 session.observer.note(f"  {change.describe()}")
         if result.conflicts > _LISTED:
             session.observer.note(f"  and {result.conflicts - _LISTED:,} more")
+        result.conflict_columns = count_by_column(plan.ledger)
+        if counts := ", ".join(f"{name} in {count:,}" for name, count in result.conflict_columns.items()):
+            session.observer.note(f"Changed again, by column: {counts}")
         if skips or result.conflicts > _LISTED:
             session.perform(save, lambda: None)
         if not skips:
