@@ -67,6 +67,7 @@ HARMLESS = {
     "converted": Case("TEXT CHARSET utf8", "'a'", "CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"),
     "dropped": Case("INT", "1", "DROP COLUMN c, DEFAULT CHARSET = latin1 ROW_FORMAT = COMPACT"),
     "dropped_and_added": Case("INT", "1", "DROP c, ADD c INT DEFAULT 3 AFTER id"),
+    "stamped": Case("INT", "1", "ADD a TIMESTAMP NULL ON UPDATE CURRENT_TIMESTAMP"),
     "not_updated": Case(
         "ENUM('a', 'b')", "'a'", "MODIFY c ENUM('b', 'a'), ADD a DATETIME DEFAULT NOW()", "UPDATE @ SET n = 0"
     ),
@@ -193,6 +194,18 @@ def test_server_computes_generated_columns_again(site):
     site.run("DROP TRIGGER i")
     site.undo(*transactions)
     assert_equal_to_twins(site)
+
+
+def test_hidden_and_generated_columns_outlast_a_new_column(site):
+    hidden = "/*M! , UNIQUE (c) */" if site.is_mariadb else "/*!80013 , KEY ((id + 1)) */"
+    in_both(site, f"CREATE TABLE @ (id INT KEY, c TEXT, g INT AS (id * 2) STORED, v INT AS (-id), KEY (v) {hidden})")
+    in_both(site, "INSERT INTO @ (id, c) VALUES (1, 'a'), (2, 'b')")
+    for clause in ("ADD a INT DEFAULT 5 FIRST", "MODIFY c LONGTEXT"):
+        transactions = site.mistake("DELETE FROM t WHERE id = 1; UPDATE t SET id = 3, c = 'c'")
+        in_both(site, f"ALTER TABLE @ {clause}")
+        site.undo(*transactions)
+        assert_equal_to_twins(site)
+        assert [row[-1] for row in site.run("CHECK TABLE t")] == ["OK"]
 
 
 def test_undo_follows_migrations_between_its_transactions(site):

@@ -80,6 +80,7 @@ def _describe(table: TableName, migrations: Sequence[Migration], conversion: Con
     lines = [f"{table} was altered since by {_names(migrations)}. Its old rows are converted."]
     if conversion.added:
         lines.append(f"  Rows that come back get the default of ADD COLUMN in: {', '.join(conversion.added)}")
+        lines.append("  If an UPDATE has filled those columns since, repeat it for these rows.")
     if conversion.dropped:
         lines.append(f"  Dropped, and not restored: {', '.join(conversion.dropped)}")
     return lines

@@ -48,7 +48,8 @@ def converted(data: bytes | None, old: DataType, new: DataType) -> bytes | None:
         return _number(_read_number(data, old), new)
     if old.kind in _FLOATS and new.kind in (old.kind, _T.DOUBLE):
         (number,) = struct.unpack(_FLOATS[old.kind], data)
-        _require(not new.length or (old.kind, old.length, old.scale) == (new.kind, new.length, new.scale))
+        if new.length and (old.kind, old.length, old.scale) != (new.kind, new.length, new.scale):
+            raise UnknownDefinitionError("its values may have been rounded")
         _require(number >= 0 or not new.unsigned)
         return struct.pack(_FLOATS[new.kind], number)
     _require(old.kind is new.kind and new.kind is not _T.GEOMETRY, "its values may have another meaning now")
