@@ -23,7 +23,6 @@ from kingbus_node.jobs.recovery.undo.groups import Group, group_pieces
 from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger
 from kingbus_node.jobs.recovery.undo.mistake import Batch, Mistake, Part, Piece
 from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
-from kingbus_node.jobs.recovery.undo.since import savepoint_name
 from kingbus_node.jobs.recovery.undo.source import check_writable
 from kingbus_node.jobs.recovery.undo.sql import SQL_SESSION
 from kingbus_node.jobs.recovery.undo.survey import Assignment, Survey
@@ -221,7 +220,7 @@ class UndoPlan:
         earlier = range(batch.steps.start)
         if self.ledger.count() and self.ledger.count_skipped(earlier) == len(earlier):  # no transaction will follow
             self._unrecorded = {part: 0 for part in self._mistake.parts if part.left}
-        names = (savepoint_name(part, left) for part, left in self._unrecorded.items())
+        names = self._mistake.savepoint_names(self._unrecorded)
         self._session.run(_CHECK_GUARD)
         for statements in in_groups((f"SAVEPOINT {name}; RELEASE SAVEPOINT {name}" for name in names), 500):
             self._session.run(*statements)
