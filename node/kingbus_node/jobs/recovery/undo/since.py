@@ -23,16 +23,11 @@ from kingbus_node.jobs.recovery.search.scanner import Scanner
 from kingbus_node.jobs.recovery.undo.alterations import altered_tables
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, part_digest
+from kingbus_node.jobs.recovery.undo.records import ProgressRecord
 from kingbus_node.jobs.recovery.undo.returning import ReturnRecord
 
-_SAVEPOINT: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(\d{1,19})[`\"]?")
 _XA_OUTCOME: Final = re.compile(rb"XA (COMMIT|ROLLBACK) (.*)", re.DOTALL)
 _QUIET_BYTES: Final = 64 << 20  # of binlogs that are read without showing progress
-
-
-def savepoint_name(part: Part, left: int) -> str:
-    """Return the record that only `left` changes of a part have yet to be undone. Later releases must recognise it."""
-    return f"kingbus_undo_{part.digest}_{part.to_record(left)}"
 
 
 class _Link(NamedTuple):
@@ -119,13 +114,13 @@ class LogSince:
     def _watch(self, statement: Statement, name: str, place: FilePosition) -> None:
         if self.returns.explains(statement, name):
             self.undone_by = name if name in self.returns.returned.values() else self.undone_by
-        elif found := _SAVEPOINT.fullmatch(statement.data):
-            if part := self._parts.get(found[1]):
-                part.take_record(int(found[2]))
+        elif record := ProgressRecord.parse(statement.data):
+            if part := self._parts.get(record.digest.encode()):
+                part.take_record(record.left, record.scope)
                 self.undone_by = name
                 digest = part_digest(name, part.table).encode()
                 self._links[digest] = _Link(digest, part.table, removes_mistake=True)
-            elif link := self._links.get(found[1]):
+            elif link := self._links.get(record.digest.encode()):
                 digest = part_digest(name, link.table).encode()
                 self._links[digest] = link._replace(removes_mistake=not link.removes_mistake)
                 if link.removes_mistake:
