@@ -24,6 +24,7 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.inversion.removals import read_removal
+from kingbus_node.jobs.recovery.undo.choice import Choice
 from kingbus_node.jobs.recovery.undo.ddl import MARK, accept_definitions, run_ddl
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable, counter_of
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Part, part_digest
@@ -87,7 +88,7 @@ class ReturnRecord:
         if lost is None or lost in self.returned or lost.origin.name not in self._passed:
             return False
         part = lost.origin.parts.get(table)
-        return part is None or part.left == part.rows
+        return part is None or (part.left == part.rows and not part.left_in)
 
     def _names(self, names: list[TableName], table: TableName) -> bool:
         return any(
@@ -99,11 +100,17 @@ class ReturnRecord:
 class Returning:
     """The DDL that is left of an undo. Methods raise OperationError and ServerError."""
 
-    def __init__(self, session: DbaSession, mistake: Mistake, pending: list[LostTable]) -> None:
+    def __init__(self, session: DbaSession, mistake: Mistake, pending: list[LostTable], choice: Choice) -> None:
         """Compare the tables with the source, and change nothing. Also raises CannotUndoError."""
         self._session, self._mistake, self._pending = session, mistake, pending
         self._absent = [lost for lost in pending if lost.removal.drops and self._check_dropped(lost)]
         self.staged = {lost.name: lost.staging for lost in self._absent}
+        for name in self.staged if choice.columns or choice.kept else ():  # their patterns miss a staging table
+            if mistake.counts()[name, ChangeKind.UPDATE]:
+                raise OperationError(
+                    f"columns of {name} cannot be chosen while it is dropped. Undo the DROP alone, and then "
+                    "run this command again"
+                )
         self._counters: dict[TableName, int] = {}
         for lost in pending:
             self._counters[lost.name] = max(counter_of(lost.create), self._counters.get(lost.name, 1))
