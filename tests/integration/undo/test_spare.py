@@ -7,6 +7,8 @@ from unittest import mock
 
 import pytest
 from integration.undo.test_undo_command import ALL_TYPES, EVERY_KIND, GENERATED, KEYLESS, TRIGGER
+from support.commands import KINGBUS, run
+from support.servers.adding_replicas import supervised
 from support.servers.chain import NO_GTIDS
 from support.servers.restoring_into import ArchivedSource
 from support.servers.undo_site import MARIADB, MYSQL, UndoSite
@@ -78,15 +80,16 @@ def interrupted(owner, method):
 
 @releases("mariadb-10.11")
 def test_statements_are_undone_around_later_work_and_restored_only_once(site):
-    site.begin(*map(ITEMS.format, ("t", "deleted", "widened")), TRIGGER)
-    site.work("UPDATE t SET price = 7 WHERE id = 1")
+    site.source.sql("CREATE USER app", "GRANT ALL ON *.* TO app")
+    site.begin(*map(ITEMS.format, ("t", "deleted", "widened")), TRIGGER.replace(" TRIGGER", " DEFINER = app TRIGGER"))
+    site.work(STATEMENT + "UPDATE t SET price = 7 WHERE id = 1")
     names = site.mistake(STATEMENT + "UPDATE t SET price = 0")
     site.work("UPDATE deleted SET price = 9")
     names += site.mistake(
         STATEMENT + "BEGIN; DELETE FROM deleted WHERE id < 3; DELETE FROM widened WHERE id < 3; COMMIT"
     )
     names += site.mistake("SET binlog_format = ROW; UPDATE t SET price = 5")
-    site.work("DELETE FROM deleted WHERE id = 4")
+    site.work("DELETE FROM deleted WHERE id = 4; ALTER TABLE widened ADD colour INT")
     with site.unchanged():
         assert "Restore d.deleted, d.log, d.t, d.widened on" in site.with_spare(*names, "--dry-run")["stderr"]
     done = site.with_spare(*names)
@@ -94,6 +97,7 @@ def test_statements_are_undone_around_later_work_and_restored_only_once(site):
     site.assert_equals_twin()
     with site.unchanged():
         assert site.with_spare(*names)["rows_undone_before"] == done["rows"] == 20
+    assert not site.spare.sql("SELECT 1 FROM mysql.user WHERE user = 'app'")
 
 
 @releases("mysql-8.4", "mariadb-10.11")
@@ -186,13 +190,46 @@ def test_unfit_spares_and_unrepeatable_statements_are_refused(site):
     site.begin(ITEMS.format("t"))
     unrepeatable = site.mistake(STATEMENT + "DELETE FROM t WHERE id = 1 AND SYSDATE() > 0")
     names = site.mistake(STATEMENT + "DELETE FROM t")
-    other = site.archived.pool.server(site.release)
-    other.sql("CREATE DATABASE mine", "CREATE TABLE mine.t (id INT PRIMARY KEY)")
+    silent = site.archived.pool.server(site.release, {"skip-log-bin": None})
     with site.unchanged():
         assert "is a live source" in site.with_spare(*names, code=1, server=site.source)["stderr"]
-        assert "Use an empty server" in site.with_spare(*names, code=1, server=other)["stderr"]
+        assert "with --log-bin" in site.with_spare(*names, code=1, server=silent)["stderr"]
         assert "calls SYSDATE()" in site.with_spare(*unrepeatable, code=3)["stderr"]
-    assert len(other.sql("SHOW TABLES FROM mine")) == 1
+    with mock.patch.object(site, "spare", site.archived.pool.server(site.release)):
+        site.spare.sql("CREATE DATABASE mine", "CREATE TABLE mine.t (id INT PRIMARY KEY)")
+        assert "Use an empty server" in site.with_spare(*names, code=1)["stderr"]
+        assert len(site.spare.sql("SHOW TABLES FROM mine")) == 1
+    site.run("TRUNCATE t")
+    assert site.with_spare(*names, code=3, server=silent)["reason"] == "table_changed"
+
+
+@pytest.mark.long
+@releases()
+def test_routine_and_old_definition_on_a_spare_that_keeps_its_users_writes(site, monkeypatch):
+    monkeypatch.setattr(site, "spare", site.archived.pool.server(site.release))
+    site.begin(ITEMS.format("t"), "CREATE TABLE e (id INT KEY, e ENUM('a', 'b')); INSERT INTO e VALUES (1, 'b')")
+    site.source.sql("CREATE FUNCTION d.f() RETURNS INT DETERMINISTIC BEGIN UPDATE t SET price = 0; RETURN 1; END")
+    called = site.mistake(STATEMENT + "SELECT f()")
+    site.with_spare(*called)
+    names = site.mistake("SET binlog_format = ROW; DELETE FROM e")
+    site.work("ALTER TABLE e MODIFY e ENUM('a', 'b', 'c')")
+    assert "Restore d.e on" in site.with_spare(*names)["stderr"]
+    site.assert_equals_twin()
+    site.spare.sql("CREATE TABLE d.mine (id INT PRIMARY KEY)")
+    assert "Use an empty server" in site.with_spare(*called, code=1)["stderr"]
+
+
+@pytest.mark.long
+def test_only_a_clone_backup(pool):
+    site = SpareSite(pool, "mysql-8.4", {"plugin-load-add": "mysql_clone.so"})
+    files = ["--config", site.archived.config, "--defaults-file", site.archived.login]
+    command = [*KINGBUS, "backup", "create", "--method=clone", f"--from=127.0.0.1:{site.source.port}", *files]
+    with mock.patch.object(site.archived, "back_up", side_effect=lambda: run(*command)):
+        site.begin(FAMILY, ITEMS.format("t"), TRIGGER)
+    with supervised(site.spare):
+        for table in "pt":
+            site.with_spare(*site.mistake(f"{STATEMENT}DELETE FROM {table} WHERE id = 1"))
+            site.assert_equals_twin()
 
 
 @pytest.mark.long

@@ -133,13 +133,13 @@ class Withheld:
 
     def _note_accounts(self, parser: ChangeParser) -> None:
         while True:
-            account = _account(parser)
+            account = read_account(parser)
             if parser.verb == "CREATE":
                 self._accounts.add(account)
             else:
                 self._accounts.discard(account)
             if parser.verb == "RENAME" and parser.skip("TO"):
-                self._accounts.add(_account(parser))
+                self._accounts.add(read_account(parser))
             if not parser.find(","):
                 return
 
@@ -180,11 +180,11 @@ def _definer(tokens: Tokens) -> Account | None:
     """Read the start of a view's definition, and return the account under which the view runs, if it has one."""
     if tokens.find("DEFINER", "VIEW") != "DEFINER" or not tokens.skip("="):
         return None
-    account = _account(tokens)
+    account = read_account(tokens)
     return None if tokens.find("INVOKER", "VIEW") == "INVOKER" else account
 
 
-def _account(tokens: Tokens) -> Account:
+def read_account(tokens: Tokens) -> Account:
     user, host = tokens.identifier_or_string(), "%"
     if tokens.token.startswith("@"):
         host = tokens.advance()[1:] or tokens.identifier_or_string()

@@ -7,6 +7,7 @@ table stands in for the transaction's row events. It stays on the spare, so a se
 `need`        finds the transactions of which the binlog has only a part
 `reach`       finds the tables that each of those can have changed, by the schema of its time
 `rehearsal`   restores those tables, and stops the replay before and after each transaction
+`definers`    stands in for the accounts under which their triggers run
 `comparison`  the SQL that keeps a table's rows, finds the changed ones, and logs them in the spare's binlog
 `record`      describes the differences that a spare has
 `images`      reads their rows from its binlog

@@ -6,9 +6,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.filtering.withheld import Account
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.binlog.walk import Transaction
-from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
+from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS, SYSTEM_SCHEMAS_SQL
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote_table
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
@@ -17,6 +18,7 @@ from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
 from kingbus_node.jobs.recovery.restore.tables.server import list_tables
 from kingbus_node.jobs.recovery.restore.tables.survey import Change
 from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.spare.definers import trigger_definer
 from kingbus_node.util.sql_syntax import ANSI_QUOTES
 
 _UNREPEATABLE: Final = ("SYSDATE", "UUID", "UUID_SHORT", "RANDOM_BYTES", "FOUND_ROWS", "ROW_COUNT", "LOAD_FILE")
@@ -37,6 +39,7 @@ class Reach:
     ) -> None:
         self.schema = Dependencies(fold)
         self.depends_on_order: set[Origin] = set()  # a server that reads the rows in another order changes others
+        self.definers: set[Account] = set()  # of triggers
         self._tables = {origin: set(map(fold, names)) for origin, names in incomplete.items()}
         self._origins = {origin.event: origin for origin in incomplete}
         self._wants, self._fold = wants, fold
@@ -50,15 +53,24 @@ class Reach:
             left.difference_update(ordered)
         return ordered
 
+    def note_definer(self, statement: Statement) -> Statement:
+        if definer := trigger_definer(statement):
+            self.definers.add(definer)
+        return statement
+
     def watch(self, transaction: Transaction, change: Change) -> None:
         """Raises CannotUndoError."""
+        if isinstance(change, Statement):
+            self.note_definer(change)
         if (origin := self._origins.get(transaction.event)) is None:
             return
         schema, tables = self.schema, self._tables[origin]
         if isinstance(change, Statement):
             self._check_repeatable(origin, change)
             found = schema.affected_by(change)
-            tables.update(schema.relations if any(None in name for name in found) else found)
+            if any(None in name for name in found):
+                found = {name for name in schema.relations if name.database not in SYSTEM_SCHEMAS}
+            tables.update(found)
             return
         parent, kind = change
         for child, key in schema.keys_to(self._fold(parent)):

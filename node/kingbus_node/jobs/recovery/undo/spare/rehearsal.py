@@ -33,6 +33,7 @@ from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.jobs.recovery.undo.lost_tables import read_lost_tables
 from kingbus_node.jobs.recovery.undo.mistake import Origin
 from kingbus_node.jobs.recovery.undo.spare.comparison import Comparison, Workbench, end_comparison
+from kingbus_node.jobs.recovery.undo.spare.definers import standing_in
 from kingbus_node.jobs.recovery.undo.spare.reach import Reach, read_definitions
 from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, Difference, StoredTable
 from kingbus_node.util.addresses import Address
@@ -85,7 +86,9 @@ class Rehearsal:
                     self._survey(last, read_definitions(spare), start)
                 self._compare_all(into, plan)
 
-            return into.run(plan, self._serve, self._listen, self._directory, at_target)
+            loaded = () if plan.tables is None else (*self._all_tables(), *plan.tables.added)
+            with standing_in(spare, self._reach.definers if loaded else (), {str(name.database) for name in loaded}):
+                return into.run(plan, self._serve, self._listen, self._directory, at_target)
 
     def _open(self, origin: Origin, *, before: bool) -> closing[Restore]:
         if origin.has_gtid:
@@ -98,6 +101,7 @@ class Rehearsal:
         return sorted({name for origin in self._origins for name in self._reach.tables(origin)})
 
     def _survey(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> None:
+        definitions = map(self._reach.note_definer, definitions)
         follow_schema(self._reach.schema, last, definitions, start, (), self._spare.tick, self._reach.watch)
 
     def _select(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> TableSelection | None:
@@ -145,7 +149,8 @@ class Rehearsal:
         tables = {name: table for name in self._reach.tables(origin) if (table := read_table(bench.session, name))}
         comparisons = []
         for name, table in tables.items():
-            check_kind(origin, name, table)
+            if table.kind != "BASE TABLE":  # another engine is refused only if its rows differ
+                check_kind(origin, name, table)
             comparisons.append(Comparison(bench, next(self._numbers), origin, name, table))
             # With a key, other rows than the source's would show as conflicts.
             if origin in self._reach.depends_on_order and not comparisons[-1].key:

@@ -25,7 +25,8 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.restore.workspace import workspace
 from kingbus_node.jobs.recovery.undo.advice import spare_helps
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
+from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes
 from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
 from kingbus_node.jobs.recovery.undo.spare.need import find_incomplete
@@ -55,6 +56,8 @@ def complete_from_spare(
     if not incomplete:
         return
     _check_transactions(source, incomplete)
+    if not str(request.choice):  # which may leave out any table
+        _check_tables(source, log, incomplete)
     if context.dry_run:
         context.observer.note(f"A dry run leaves the source alone, but does its work on {request.spare}.")
     logins = [*map(Login.read, filter(None, [request.spare_defaults_file])), context.login]
@@ -93,9 +96,24 @@ def _check_transactions(source: DbaSession, incomplete: Collection[Origin]) -> N
             Obstacle.TOO_LARGE,
         )
     check_own_writes(source, incomplete)
-    for name, origin in {table: one for one in incomplete for table in one.transaction.tables}.items():
-        if table := read_table(source, name):
-            check_kind(origin, name, table)
+
+
+def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[Origin]) -> None:
+    """Refuse before the restore if a table that the transactions name can no longer take their rows."""
+    named = {name: origin for origin in reversed([*incomplete]) for name in origin.transaction.tables}
+    present = {name: table for name in named if (table := read_table(source, name))}
+    for name, table in present.items():
+        check_kind(named[name], name, table)
+    if any(origin.transaction.removal for origin in incomplete):  # only its old definition tells what may follow that
+        return
+    with closing(Mistake(())) as sketch:
+        for origin in incomplete:
+            parts = {name: Part(origin, name, 1, 1) for name in origin.transaction.tables if name in present}
+            sketch.origins.append(replace(origin, parts=parts))
+        since = LogSince(sketch, log, str)
+        since.catch_up(source)
+        since.hand_over()
+        since.check()
 
 
 def _log_in(logins: list[Login], address: Address, observer: Observer) -> DbaSession:

@@ -1,0 +1,54 @@
+"""Stand in for the accounts under which triggers run. A restore of some tables brings no accounts."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+
+from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.filtering.references import tokens_of
+from kingbus_node.binlog.filtering.withheld import Account, read_account
+from kingbus_node.binlog.tokens import NotUnderstoodError
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.dialect import quote, quote_name
+from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
+
+
+def trigger_definer(statement: Statement) -> Account | None:
+    """Return the definer in a CREATE TRIGGER that a server has written; None for any other statement."""
+    if b"DEFINER=" not in statement.data:
+        return None
+    with suppress(NotUnderstoodError):
+        tokens = tokens_of(statement.text, statement)
+        if tokens.skip("CREATE") and tokens.find("DEFINER") and tokens.skip("="):
+            account = read_account(tokens)
+            return account if tokens.token == "TRIGGER" else None
+    return None
+
+
+@contextmanager
+def standing_in(spare: DbaSession, definers: Collection[Account], databases: Collection[str]) -> Iterator[None]:
+    """Give the server those that it lacks during the block: locked, and with rights only to the rows of `databases`.
+
+    If that fails and a trigger does run, the replay stops and names its definer.
+    """
+    created = []
+    try:
+        for user, host in sorted(definers):
+            if user in ("", spare.login.user):  # the server might choose it for this command's next login
+                continue
+            account, password = f"{quote(user)}@{quote(host)}", quote(f"{secrets.token_hex(14)}-Aa1")
+            rights = "SELECT, INSERT, UPDATE, DELETE, TRIGGER"
+            with suppress(QueryError, Refused):
+                run_while_read_only(spare, f"CREATE USER {account} IDENTIFIED BY {password} ACCOUNT LOCK")
+                created.append(account)
+                run_while_read_only(
+                    spare, *(f"GRANT {rights} ON {quote_name(one)}.* TO {account}" for one in databases)
+                )
+        yield
+    finally:
+        for account in created:
+            with suppress(ServerError):
+                run_while_read_only(spare, f"DROP USER {account}")
