@@ -6,7 +6,7 @@ import shlex
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -40,8 +40,10 @@ from kingbus_node.jobs.recovery.undo.constraints import Constraints
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.matches import Matches, UndoSearch
 from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError, follow_migrations
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
+from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
+from kingbus_node.jobs.recovery.undo.returning import Returning
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
@@ -83,6 +85,7 @@ class UndoResult:
     rows_undone_before: int = 0
     undone_by: str = ""  # the last transaction of an earlier run
     taken_back_by: list[str] = field(default_factory=list)  # the transactions that have undone earlier runs
+    tables: Sequence[str] = ()  # that have got their definition or their AUTO_INCREMENT counter back
     batches: int = 0
     conflicts: int = 0
     conflict_rows: list[SkippedChange] = field(default_factory=list)  # the first ones
@@ -105,6 +108,8 @@ class UndoRun:
         self._context, self._request, self._session, self._cluster = context, request, session, cluster
         self._log = ClusterLog(context, cluster)
         self._savepoints: Sequence[str] = ()
+        self._staged: Mapping[TableName, TableName] = {}
+        self._is_confirmed = False
         self._ignores_case = read_variable(session, "lower_case_table_names") != "0"
 
     @collecting_rarely()
@@ -151,7 +156,7 @@ class UndoRun:
     def _undo(self, mistake: Mistake) -> None:
         session, result = self._session, self.result
         _check_events(mistake.origins)
-        if not mistake.parts:
+        if not mistake.parts and not mistake.lost:
             if self._request.tables:
                 others = list_some(sorted(map(str, mistake.other_tables)))
                 only = f", only {others}" if others else ""
@@ -167,25 +172,55 @@ class UndoRun:
         choice.select_tables(session, mistake)
         if result.undone_by and file.path.exists():
             result.saved_to = file.path
-        if not any(part.left for part in mistake.parts):
+        returning = Returning(session, mistake, since.returns.pending, choice)
+        left = sum(part.left for part in mistake.parts)
+        if not left and not returning.tables:
             return
         result.is_finished = False
         _check_numbering(mistake, since)
         migrations = since.hand_over()
         since.check()
+        self._staged = returning.staged
+        if returning.staged or not left:  # rows are checked against their table, so the question comes first
+            self._describe(mistake, returning)
+            self._confirm(since)
+        with returning.staging():
+            if returning.staged and session.observer.dry_run:
+                result.rows = left
+            elif left:
+                self._undo_rows(mistake, migrations, since, returning, file)
+            if returning.tables:
+                self._confirm(since)
+                returning.finish()
+        result.tables, result.is_finished = returning.tables, result.is_finished and not returning.tables
+
+    def _undo_rows(
+        self,
+        mistake: Mistake,
+        migrations: dict[Part, list[Migration]],
+        since: LogSince,
+        returning: Returning,
+        file: ConflictFile,
+    ) -> None:
+        session, result, choice = self._session, self.result, self._request.choice
         migrated = follow_migrations(session, mistake, migrations)
         with self._plan(mistake, choice, needs_sql=migrated.needs_sql) as (plan, chosen, undone_before):
             result.rows_undone_before += undone_before
             if not plan.steps:
                 result.is_finished = True
                 return
-            self._describe(chosen, plan)
+            if not returning.staged:
+                self._describe(chosen, returning)
+            if session.observer.dry_run and any(table.may_have_triggers for table in plan.tables.values()):
+                session.observer.note(
+                    "Kingbus applies these changes as row events, which run no triggers. This SQL would run them."
+                )
             for line in [*choice.describe(plan.tables), *migrated.notes]:
                 session.observer.note(line)
             plan.check()
             try:
                 self._list_conflicts(plan, file)
-                session.perform(lambda: self._carry_out(plan, since, file), plan.show)
+                session.perform(lambda: self._carry_out(plan, since, returning, file), plan.show)
             except ConflictsError:
                 with suppress(OperationError):  # then the option would not help
                     self._suggest(columns_to_keep(plan.ledger), mistake, since, needs_sql=migrated.needs_sql)
@@ -223,6 +258,7 @@ class UndoRun:
                 if origin.parts[mapped.map.name].left:
                     maps.setdefault(mapped.map.name, {}).setdefault(mapped, origin.transaction)
         keys = read_foreign_keys(session, maps, may_list=session.grants.has("PROCESS"))
+        keys = [replace(key, parent=self._staged.get(key.parent, key.parent)) for key in keys]
         inverter = prepare_session(session, mistake)
         inverter = None if needs_sql else inverter
         tables: dict[TableName, UndoTable] = {}
@@ -281,19 +317,20 @@ class UndoRun:
                             "binlog lacks those rows. To undo only what was logged, add --accept-cascades",
                         )
 
-    def _describe(self, mistake: Mistake, plan: UndoPlan) -> None:
+    def _describe(self, mistake: Mistake, returning: Returning) -> None:
         session, origins, note = self._session, mistake.origins, self._session.observer.note
         named = origins[0].name if len(origins) == 1 else f"{len(origins):,} transactions"
         note(f"To undo on {session.address}: {named}")
         for line in describe_counts(mistake.counts()):
             note(f"  {line}")
         if done := self.result.rows_undone_before:
-            note(f"An earlier run has undone or skipped {done:,} of {done + plan.steps:,} row changes.")
+            left = sum(part.left for part in mistake.parts)
+            note(f"An earlier run has undone or skipped {done:,} of {done + left:,} row changes.")
         status = read_binlog_status(session)
         if status is not None and status.filters:
             note(f"The source has {' and '.join(status.filters)}: changes that it has not logged are not undone.")
-        if session.observer.dry_run and any(table.may_have_triggers for table in plan.tables.values()):
-            note("Kingbus applies these changes as row events, which run no triggers. This SQL would run them.")
+        for line in returning.describe():
+            note(line)
 
     def _list_conflicts(self, plan: UndoPlan, file: ConflictFile) -> None:
         """Show and save the conflicts, if there are any. Raises ConflictsError unless they are to be skipped."""
@@ -303,9 +340,10 @@ class UndoRun:
             return
 
         def changes() -> Iterator[SkippedChange]:
+            names = {str(staging): str(name) for name, staging in self._staged.items()}
             for change in skipped_changes(plan.batches(), plan.ledger, plan.tables):
                 session.tick()
-                yield change
+                yield change._replace(table=names.get(change.table, change.table))
 
         def save() -> None:
             file.save(changes())
@@ -330,8 +368,18 @@ class UndoRun:
             saved = f" The whole list is in {result.saved_to}." if result.saved_to else ""
             raise ConflictsError(f"{rows} with later work, so {done}.{saved} To undo the rest, add --skip-conflicts")
 
-    def _carry_out(self, plan: UndoPlan, since: LogSince, file: ConflictFile) -> None:
+    def _carry_out(self, plan: UndoPlan, since: LogSince, returning: Returning, file: ConflictFile) -> None:
         if plan.ledger.count_skipped(range(plan.steps)) == plan.steps:
+            return
+        self._confirm(since)
+        returning.before_rows()
+        for rows in plan.carry_out(lambda: self._list_conflicts(plan, file)):
+            self.result.rows += rows
+            self.result.batches += 1
+
+    def _confirm(self, since: LogSince) -> None:
+        """Ask once, before the first change."""
+        if self._is_confirmed or self._session.observer.dry_run:
             return
         if not self._context.confirm("Undo these changes?"):
             raise OperationError("nothing was changed. To undo without a question, add --yes")
@@ -340,9 +388,7 @@ class UndoRun:
         if since.undone_by != self.result.undone_by:
             raise OperationError(f"{since.undone_by} has undone some of the rows meanwhile. Run the command again")
         since.check()
-        for rows in plan.carry_out(lambda: self._list_conflicts(plan, file)):
-            self.result.rows += rows
-            self.result.batches += 1
+        self._is_confirmed = True
 
     def _fold(self, name: str) -> str:
         return name.lower() if self._ignores_case else name
