@@ -2,13 +2,33 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
-from kingbus_node.jobs.recovery.undo.mistake import Origin, Part
-from kingbus_node.jobs.recovery.undo.since import savepoint_name
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
+from kingbus_node.jobs.recovery.undo.records import DELETES, ProgressRecord, column_scope
+
+PREFIX = "kingbus_undo_ce632ef8d4467f433e646863"
+
+
+def names(left, **fields):
+    origin = Origin(Transaction("0-1-5", b""), FilePosition("binlog.000001", 4), True, 0, 1)
+    with closing(Mistake(())) as mistake:
+        return list(mistake.savepoint_names({Part(origin, TableName("shop", "orders"), **fields): left}))
 
 
 def test_savepoint_keeps_its_name():
-    origin = Origin(Transaction("0-1-5", b""), FilePosition("binlog.000001", 4), True, 0, 1)
-    assert savepoint_name(Part(origin, TableName("shop", "orders")), 17) == "kingbus_undo_ce632ef8d4467f433e646863_17"
+    assert names(17) == [f"{PREFIX}_17"]
+
+
+def test_savepoints_of_chosen_columns_keep_their_names():
+    assert names(17, scope=DELETES | column_scope(1) | column_scope(60)) == [f"{PREFIX}_11_0_a", f"{PREFIX}_11_2_40"]
+
+
+def test_widest_scope_fits_identifiers_and_is_read_back():
+    scope = column_scope(1017) - 1
+    written = names(10**12, scope=scope, columns=())
+    assert max(map(len, written)) <= 64
+    assert sum(ProgressRecord.parse(f"SAVEPOINT `{name}`".encode()).scope for name in written) == scope

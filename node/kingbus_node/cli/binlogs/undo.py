@@ -2,20 +2,39 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import time
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from kingbus_node.binlog.table_names import TablePattern
+from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern
+from kingbus_node.cli.binlogs.criteria import (
+    column_option,
+    parse_criteria,
+    source_option,
+    time_option,
+    type_option,
+    until_option,
+)
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import FILE, ServerAddress, archive_option, cache_dir_option, defaults_file_option, table_option
-from kingbus_node.cli.output import Format, output_option, print_data, printable
+from kingbus_node.cli.options import (
+    FILE,
+    ServerAddress,
+    archive_option,
+    cache_dir_option,
+    defaults_file_option,
+    table_option,
+)
+from kingbus_node.cli.output import Format, output_option, print_data, printable, program
+from kingbus_node.cli.times import is_relative
+from kingbus_node.cli.typed import typed_arguments
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.recovery.undo.run import UndoResult
@@ -26,12 +45,15 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 
 
 @click.command()
-@click.argument("transactions", metavar="GTID...", nargs=-1, required=True)
+@click.argument("transactions", metavar="[GTID]...", nargs=-1)
 @table_option("Undo only the changes to this table")
+@column_option("--column", "columns", "Undo only the updates of this column")
+@column_option("--keep-column", "kept", "Neither compare nor update this column")
+@type_option
+@time_option
+@until_option
 @defaults_file_option
-@click.option(
-    "--source", type=ServerAddress(), help="Where this machine reaches the source, if not at the nodes' address for it."
-)
+@source_option
 @click.option(
     "--skip-conflicts", is_flag=True, help="Leave the rows that later work is in the way of, and save a list of them."
 )
@@ -69,19 +91,43 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 @output_option
 @with_client
 @with_job
-def undo(job: JobOptions, form: Format, tables: Sequence[str], **options: Any) -> None:  # noqa: ANN401
-    """Take transactions back on the source, from the binlog alone. Later work survives.
+def undo(
+    job: JobOptions,
+    form: Format,
+    tables: Sequence[str],
+    columns: Sequence[str],
+    kept: Sequence[str],
+    kinds: Sequence[str],
+    when: str | None,
+    until: str | None,
+    **options: Any,  # noqa: ANN401
+) -> None:
+    """Take transactions back on the source. Later work survives.
 
     Name them as kingbus binlogs search does: by GTID, or by FILE:POSITION. A GTID set, or for MariaDB a range like
-    0-1-8..10, names several. The command can be interrupted, and continues when it is run again.
+    0-1-8..10, names several. Or give the search itself: --time, with --table or --column.
+
+    The command can be interrupted, and continues when it is run again.
 
     It exits with 3 if the binlog cannot give the rows back, and with 4 if later work conflicts with the undo.
     """
-    patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]
+    _check_selection(options["transactions"], when, until, is_narrow=bool(tables or columns))
+    if columns and set(columns) <= set(kept):
+        raise click.UsageError("--keep-column keeps all that --column names. Leave out one of them")
+    criteria = parse_criteria(tables, kinds, columns, when, until)
     with needs_node_extra():
+        from kingbus_node.jobs.recovery.undo.choice import Choice
         from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
+        from kingbus_node.jobs.recovery.undo.matches import UndoSearch
         from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest
-    request = UndoRequest(tables=patterns, **options)
+    choice = Choice(frozenset(map(ChangeKind, kinds)), criteria.columns, [ColumnPattern.parse(name) for name in kept])
+    search = None
+    if when is not None:
+        when, until = _as_typed("--time", when), until and _as_typed("--until", until)
+        moves = until is None or is_relative(until) or is_relative(when)
+        words = json.dumps([when, until, sorted(tables), sorted(kinds), sorted(columns)])
+        search = UndoSearch(criteria, words if moves else "", ChangeKind.DDL in kinds)
+    request = UndoRequest(tables=criteria.tables, choice=choice, search=search, arguments=typed_arguments(), **options)
     started = time.monotonic()
     with job.running(request.source or "the source", script=form == "table") as context:
         try:
@@ -89,7 +135,7 @@ def undo(job: JobOptions, form: Format, tables: Sequence[str], **options: Any) -
         except TransactionNameError as error:
             raise click.BadParameter(printable(str(error)), param_hint="GTID") from error
         if job.dry_run and result.failure is None and result.is_finished:
-            context.observer.note(_summary(result))
+            context.observer.note(_summary(result, has_choice=bool(str(choice))))
     print_data(_fields(result) | {"seconds": round(time.monotonic() - started, 3), "dry_run": job.dry_run}, form)
     if result.failure is not None:
         has_conflicts = isinstance(result.failure, ConflictsError)
@@ -97,7 +143,24 @@ def undo(job: JobOptions, form: Format, tables: Sequence[str], **options: Any) -
         click.ClickException(printable(f"{result.failure}{done}")).show()
         raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
     if form == "table" and not job.dry_run:
-        click.echo(printable(_summary(result)))
+        click.echo(printable(_summary(result, has_choice=bool(str(choice)))))
+
+
+def _as_typed(option: str, value: str) -> str:
+    """Return a time as the user has typed it. A Kubernetes Job gets it as a date."""
+    words = [part for word in typed_arguments() for part in word.split("=", 1)]
+    return dict(pairwise(words)).get(option, value)
+
+
+def _check_selection(transactions: Sequence[str], when: str | None, until: str | None, *, is_narrow: bool) -> None:
+    """Raise UsageError unless transactions are named, or a search says where to start and in which tables."""
+    if transactions:
+        if when is not None or until is not None:
+            raise click.UsageError("give either GTIDs, or a range with --time and --until")
+    elif when is None:
+        raise click.UsageError("expected a GTID, or the start of a range with --time")
+    elif not is_narrow:
+        raise click.UsageError("--time needs --table or --column. To undo the changes to all tables: --table '*.*'")
 
 
 def _fields(result: UndoResult) -> dict[str, object]:
@@ -121,25 +184,30 @@ def _fields(result: UndoResult) -> dict[str, object]:
             {name: getattr(row, name) for name in _CONFLICT_FIELDS} | {"kind": row.kind.value}
             for row in result.conflict_rows
         ],
+        "conflict_columns": result.conflict_columns,
+        "suggested_options": result.suggested_options,
         "saved_to": result.saved_to and str(result.saved_to),
         "reason": failure.obstacle.value if isinstance(failure, CannotUndoError) else None,
     }
 
 
-def _summary(result: UndoResult) -> str:
+def _summary(result: UndoResult, *, has_choice: bool) -> str:
+    outcome = _outcome(result, has_choice=has_choice)
     saved = f" The rows that were skipped are in {result.saved_to}." if result.saved_to else ""
+    if has_choice and result.rows_undone_before:
+        saved += " If an earlier run has skipped rows, they were not tried again."
     if not result.taken_back_by:
-        return f"{_outcome(result)}{saved}"
-    again = shlex.join(["kingbus", "binlogs", "undo", *result.taken_back_by])
-    return f"{_outcome(result)}{saved} But an earlier undo was itself undone since. To repeat it: {again}"
+        return f"{outcome}{saved}"
+    again = shlex.join([*program().split(), "binlogs", "undo", *result.taken_back_by])
+    return f"{outcome}{saved} But an earlier undo was itself undone since. To repeat it: {again}"
 
 
-def _outcome(result: UndoResult) -> str:
+def _outcome(result: UndoResult, *, has_choice: bool) -> str:
     if result.rows:
         batches = f", in {result.batches:,} transactions" if result.batches > 1 else ""
         return f"Undid {result.rows:,} row {'change' if result.rows == 1 else 'changes'} on {result.source}{batches}."
     if result.conflicts:
         return "Nothing was changed: all rows conflict with later work."
-    if result.undone_by:
+    if result.undone_by and (result.rows_undone_before or not has_choice):
         return f"Nothing was changed: {result.undone_by} has undone that already."
     return "Nothing was changed: there are no row changes to undo."

@@ -32,7 +32,7 @@ def undo_transactions(context: JobContext, request: UndoRequest) -> UndoResult:
     before it. Raises OperationError, AdminError, ServerError and OSError.
     """
     login, cluster = context.login, read_cluster(context.client)
-    gtids, places = _parse(request.transactions, cluster.flavor)
+    gtids, places = (WantedSet(""), []) if request.search else _parse(request.transactions, cluster.flavor)
     with closing(_log_in(login, request.source or cluster.source, context.observer)) as session:
         undo = UndoRun(context, request, session, cluster)
         try:
