@@ -168,7 +168,7 @@ def _fields(result: UndoResult) -> dict[str, object]:
 
     failure = result.failure
     if failure is None:
-        action = "undone" if result.rows else "unchanged"
+        action = "undone" if result.rows or result.tables else "unchanged"
     else:
         action = "refused" if isinstance(failure, CannotUndoError) else "conflicts"
     return {
@@ -176,6 +176,7 @@ def _fields(result: UndoResult) -> dict[str, object]:
         "action": action,
         "transactions": result.transactions,
         "rows": result.rows,
+        "tables": list(result.tables),
         "rows_undone_before": result.rows_undone_before,
         "taken_back_by": result.taken_back_by,
         "batches": result.batches,
@@ -206,6 +207,8 @@ def _outcome(result: UndoResult, *, has_choice: bool) -> str:
     if result.rows:
         batches = f", in {result.batches:,} transactions" if result.batches > 1 else ""
         return f"Undid {result.rows:,} row {'change' if result.rows == 1 else 'changes'} on {result.source}{batches}."
+    if result.tables:
+        return f"Restored the definition of {', '.join(result.tables)} on {result.source}, and no rows."
     if result.conflicts:
         return "Nothing was changed: all rows conflict with later work."
     if result.undone_by and (result.rows_undone_before or not has_choice):
