@@ -107,6 +107,18 @@ def test_kept_column_stays_in_updates_only(site):
     assert values(site) == [(1, 1, 21), (2, 2, 22), (3, 3, 3)]
 
 
+def test_automatic_time_is_kept_by_column_and_is_no_reason_to_suggest_one(site):
+    site.run(f"{TABLE}; ALTER TABLE t ADD at DATETIME(6) ON UPDATE CURRENT_TIMESTAMP(6)")
+    names = site.mistake("UPDATE t SET a = 0")
+    site.run("UPDATE t SET a = 5 WHERE id = 1")
+    assert site.undo(*names, code=4)["suggested_options"] == []
+    stamps = site.run("UPDATE t SET a = 0; SELECT at FROM t ORDER BY id")
+    site.undo(*names, "--column=a")
+    assert site.run("SELECT at FROM t ORDER BY id") == stamps
+    site.undo(*names)
+    assert site.run("SELECT a, at FROM t ORDER BY id") == [(1, *stamps[0]), (2, None), (3, None)]
+
+
 def test_interrupted_column_is_not_undone_twice_after_a_migration(site):
     site.run(TABLE)
     names = site.mistake(BOTH)
