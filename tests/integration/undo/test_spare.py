@@ -6,6 +6,7 @@ import os
 from unittest import mock
 
 import pytest
+from integration.undo.test_choices import now
 from integration.undo.test_undo_command import ALL_TYPES, EVERY_KIND, GENERATED, KEYLESS, TRIGGER
 from support.commands import KINGBUS, run
 from support.servers.adding_replicas import supervised
@@ -203,17 +204,42 @@ def test_unfit_spares_and_unrepeatable_statements_are_refused(site):
     assert site.with_spare(*names, code=3, server=silent)["reason"] == "table_changed"
 
 
-@pytest.mark.long
+@releases("mariadb-10.11")
+def test_old_definition_settles_migrations_that_the_binlog_leaves_open(site):
+    site.begin(
+        "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT, n INT, e ENUM('x', 'ü'), s CHAR(3) CHARSET utf8)",
+        "INSERT INTO t VALUES (1, 1, 2, -3, 'ü', 'ä'), (2, 4, 5, -6, 'x', 'ö')",
+    )
+    names = site.mistake("SET binlog_format = ROW; DELETE FROM t WHERE id = 1")
+    site.work("ALTER TABLE t DROP a, MODIFY n BIGINT FIRST, MODIFY e ENUM('x', 'ü', 'z'), ADD c INT DEFAULT 7")
+    names += site.mistake("SET binlog_format = ROW; UPDATE t SET s = 'x', e = 'z', c = 8")
+    site.work("ALTER TABLE t MODIFY s VARCHAR(99)")
+    assert "--spare HOST:PORT" in site.undo(*names, code=3)["stderr"]
+    site.with_spare(*names)
+    site.assert_equals_twin()
+    with site.unchanged():
+        site.with_spare(*names)
+
+
 @releases()
-def test_routine_and_old_definition_on_a_spare_that_keeps_its_users_writes(site, monkeypatch):
+def test_cascade_into_a_table_that_the_mistake_then_drops(site):
+    site.begin(FAMILY)
+    names = site.mistake("SET binlog_format = ROW; DELETE FROM c WHERE id = 1; DROP TABLE g")
+    site.with_spare(*names)
+    site.assert_equals_twin()
+    names = site.mistake("SET binlog_format = ROW; DELETE FROM p WHERE id = 3")
+    assert "Restore" not in site.with_spare(*names, "--table=d.p")["stderr"]
+    site.with_spare(*names, "--table=d.c")
+    site.assert_equals_twin()
+
+
+@releases()
+def test_routine_is_undone_on_a_spare_that_keeps_its_users_writes(site, monkeypatch):
     monkeypatch.setattr(site, "spare", site.archived.pool.server(site.release))
-    site.begin(ITEMS.format("t"), "CREATE TABLE e (id INT KEY, e ENUM('a', 'b')); INSERT INTO e VALUES (1, 'b')")
+    site.begin(ITEMS.format("t"))
     site.source.sql("CREATE FUNCTION d.f() RETURNS INT DETERMINISTIC BEGIN UPDATE t SET price = 0; RETURN 1; END")
     called = site.mistake(STATEMENT + "SELECT f()")
     site.with_spare(*called)
-    names = site.mistake("SET binlog_format = ROW; DELETE FROM e")
-    site.work("ALTER TABLE e MODIFY e ENUM('a', 'b', 'c')")
-    assert "Restore d.e on" in site.with_spare(*names)["stderr"]
     site.assert_equals_twin()
     site.spare.sql("CREATE TABLE d.mine (id INT PRIMARY KEY)")
     assert "Use an empty server" in site.with_spare(*called, code=1)["stderr"]
@@ -242,4 +268,17 @@ def test_source_without_gtids(pool):
     names += site.mistake(STATEMENT + "DELETE FROM t WHERE id = 4")
     site.archived.back_up()
     site.with_spare(*names)
+    site.assert_equals_twin()
+
+
+@releases("mariadb-10.11")
+def test_search_and_columns_choose_from_a_difference_and_leave_the_returned_table(site):
+    site.begin(ITEMS.format("t"), TRIGGER, ITEMS.format("u"), "ALTER TABLE u ADD n INT")
+    since = f"--time=@{now(site)}"
+    site.run(STATEMENT + "UPDATE u SET price = 0, n = 1; UPDATE twin.u SET n = 1; DROP TABLE t")
+    for search in (["--column=d.u.price"], ["--table=d.*", "--type=ddl", "--type=insert"]):
+        assert site.with_spare(since, *search)["rows"] == 4
+        with site.unchanged():
+            site.with_spare(since, *search)
+            site.with_spare(since, *search, f"--until=@{now(site)}")
     site.assert_equals_twin()

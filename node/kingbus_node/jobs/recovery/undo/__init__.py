@@ -1,8 +1,8 @@
 """``kingbus binlogs undo``: take transactions back on the live source, and keep the work that has followed them.
 
-`job`         reads the cluster and logs in; `run` has the steps
+`job`         reads the cluster and logs in; `run` has the steps, and `request` the options
 `source`      checks that a server is the cluster's writable source
-`mistake`     reads the transactions from the cluster into a file, and cuts them into batches
+`mistake`     reads the transactions from the cluster into a file, and cuts them into batches; each is an `origin`
 `spare`       gets from a backup the changes that the binlog lacks
 `since`       reads the log after them, for earlier undos, XA outcomes and, with `alterations`, DDL
 `migrations`  converts the rows to the columns that their tables have now

@@ -14,7 +14,7 @@ from typing import Final
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.table_names import TableName, TablePattern
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.binlog.wanted import WantedGtids
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -38,11 +38,12 @@ from kingbus_node.jobs.recovery.undo.conflicts import (
 )
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
-from kingbus_node.jobs.recovery.undo.matches import Matches, UndoSearch
+from kingbus_node.jobs.recovery.undo.matches import Matches
 from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError, follow_migrations
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
+from kingbus_node.jobs.recovery.undo.request import UndoRequest as UndoRequest
 from kingbus_node.jobs.recovery.undo.returning import Returning
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
@@ -55,24 +56,6 @@ from kingbus_node.util.startup import collecting_rarely
 _LOCK: Final = "kingbus_undo"
 _LOCK_WAIT: Final = 30  # seconds; the server may still be committing or rolling back for a command that was killed
 _LISTED: Final = 100  # conflicts
-
-
-@dataclass(frozen=True, slots=True)
-class UndoRequest:
-    transactions: Sequence[str]  # GTIDs, sets of them, and FILE:POSITION
-    source: Address | None  # where this machine reaches the source, if not at the nodes' address for it
-    tables: Sequence[TablePattern]
-    save_dir: Path
-    batch_rows: int
-    skip_conflicts: bool
-    accept_cascades: bool
-    choice: Choice = field(default_factory=Choice)
-    search: UndoSearch | None = None  # instead of `transactions`
-    arguments: Sequence[str] = ()  # as the user gave them, for advice
-    spare: Address | None = None  # a server on which a backup gives the rows that the binlog lacks
-    spare_defaults_file: Path | None = None  # its login, if that is not the source's
-    listen: Address | None = None  # where it reaches this command; None for a free port
-    cache_dir: Path | None = None
 
 
 @dataclass(slots=True)

@@ -24,16 +24,19 @@ def find_incomplete(
     acting = [key for key in keys if key.on_delete or key.on_update]
     columns = cache(partial(_read_columns, source))
     found: dict[Origin, Collection[TableName]] = {}
-    for origin in mistake.origins:
+    has_lost_keys = False  # with a table that a later one of the transactions drops
+    for origin in reversed(mistake.origins):
         source.tick()
+        if with_cascades and origin.transaction.removal is not None:
+            has_lost_keys |= origin.transaction.removal.drops
         if origin.transaction.refusal is not None or (whole and origin.parts):
             found[origin] = [name for name in origin.transaction.tables if None not in name]
             continue
         maps = (mapped for mapped in origin.transaction.maps if mapped.absent)
         lacking = {one.map.name for one in maps if not source.dialect.is_mariadb or _lacks(one, columns(one.map.name))}
-        if lacking or (acting and _may_cascade(mistake, origin, acting, columns)):
+        if lacking or has_lost_keys or (acting and _may_cascade(mistake, origin, acting, columns)):
             found[origin] = lacking
-    return found
+    return dict(reversed(found.items()))
 
 
 def _read_columns(source: DbaSession, name: TableName) -> Sequence[TableColumn]:

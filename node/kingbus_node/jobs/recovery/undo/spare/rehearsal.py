@@ -41,6 +41,10 @@ from kingbus_node.util.listing import list_some
 from kingbus_node.util.startup import free_large_buffers
 
 
+class NothingToCompareError(Exception):
+    """By the schema of their time, the binlog has all that the transactions did to the wanted tables."""
+
+
 class Rehearsal:
     """One restore of the spare. Methods raise OperationError, ServerError, StoreError and OSError."""
 
@@ -65,7 +69,7 @@ class Rehearsal:
         self._numbers = count()
 
     def run(self) -> list[str]:
-        """Find and log the differences, and return the restore's notes."""
+        """Find and log the differences, and return the restore's notes. Also raises NothingToCompareError."""
         spare, context, origins = self._spare, self._context, self._origins
         free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
         with self._open(origins[-1], before=False) as last, self._open(origins[0], before=True) as first:
@@ -108,7 +112,7 @@ class Rehearsal:
         """Return the tables to restore, or None if it has to be the whole server."""
         self._survey(last, definitions, start)
         if not (tables := self._all_tables()):
-            raise OperationError("the transactions can have changed no table that is to be undone. Check any --table")
+            raise NothingToCompareError
         try:
             check_filtering(last, start)
             wanted = parse_patterns(list(map(quote_table, tables)))
@@ -126,7 +130,7 @@ class Rehearsal:
 
         with closing(Workbench(self._spare)) as bench:
             comparisons: list[Comparison] = []
-            for origin in self._origins:
+            for origin in filter(self._reach.tables, self._origins):
                 if origin is not self._origins[0]:
                     advance(origin, before=True)
                 self._spare.observer.step(f"Find the rows that {origin.name} has changed")

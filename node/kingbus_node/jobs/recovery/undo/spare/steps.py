@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.table_names import TableName
@@ -26,18 +26,16 @@ from kingbus_node.jobs.recovery.restore.workspace import workspace
 from kingbus_node.jobs.recovery.undo.advice import spare_helps
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
+from kingbus_node.jobs.recovery.undo.request import UndoRequest
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes
 from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
 from kingbus_node.jobs.recovery.undo.spare.need import find_incomplete
 from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes
 from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, SpareRecord
-from kingbus_node.jobs.recovery.undo.spare.rehearsal import Rehearsal, check_kind
+from kingbus_node.jobs.recovery.undo.spare.rehearsal import NothingToCompareError, Rehearsal, check_kind
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.threads import in_thread
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.undo.run import UndoRequest
 
 MAX_COMPARED: Final = 100
 """Transactions. Each costs a copy of its tables."""
@@ -69,7 +67,12 @@ def complete_from_spare(
     ):
         _check_binlog(spare)
         spare.lock()
-        record = _find_differences(context, request, spare, mistake, incomplete, directory)
+        try:
+            record = _find_differences(context, request, spare, mistake, incomplete, directory)
+        except NothingToCompareError:
+            for origin in incomplete:
+                mistake.drop_events(origin, ())
+            return
         for note in record.notes:
             context.observer.note(note)
         try:

@@ -1,0 +1,80 @@
+"""One transaction of a mistake, and its changes to each table."""
+
+from __future__ import annotations
+
+import hashlib
+from array import array
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.columns import TableColumn
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+from kingbus_node.jobs.recovery.undo.records import WHOLE
+
+_OF_DIFFERENCE: Final = 10**18  # added to the number in a savepoint; stored
+
+
+@dataclass(slots=True, eq=False)
+class Origin:
+    """A named transaction, and its place in the cluster's binlogs."""
+
+    transaction: Transaction
+    start: FilePosition
+    has_gtid: bool
+    committed: int  # Unix microseconds
+    server_id: int
+    event: bytes = b""  # its first
+    end: FilePosition | None = None
+    xid: bytes = b""  # as XA statements spell it
+    ends_xa: bool = False  # it is the XA COMMIT or XA ROLLBACK of another one
+    parts: dict[TableName, Part] = field(default_factory=dict)
+    records: array[int] = field(default_factory=lambda: array("Q"))  # the offsets of its events in the file
+    differences: int = 0  # how many of those, from the first, are from a spare server
+    other_tables: tuple[TableName, ...] = ()  # that it has changed, and that no pattern matches
+    is_complete: bool = False  # a spare server has given all that its events lack
+
+    @property
+    def name(self) -> str:
+        """Its GTID, or else FILE:POSITION."""
+        return self.transaction.gtid
+
+
+@dataclass(slots=True, eq=False)
+class Part:
+    """The changes of one transaction to one table. The first `left` of them have yet to be undone."""
+
+    origin: Origin
+    table: TableName
+    rows: int = 0
+    left: int = 0
+    columns: Sequence[TableColumn] | None = None  # as the table had them then, if a spare server has shown that
+    sources: tuple[int | None, ...] = ()  # after a migration, the old position of each present column that has one
+    is_begun_otherwise: bool = False  # an earlier run has numbered the changes in the other way
+    scope: int = WHOLE  # what this run undoes of it; see `records`
+    left_in: dict[int, int] = field(default_factory=dict)  # what earlier runs have left of narrower scopes
+
+    def to_record(self, left: int) -> int:
+        """Return the number for a savepoint. A difference has other changes than the binlog, in another order."""
+        return left if self.columns is None else left + _OF_DIFFERENCE
+
+    def take_record(self, number: int, scope: int = WHOLE) -> None:
+        """Take account of a savepoint's number."""
+        is_of_difference, left = divmod(number, _OF_DIFFERENCE)
+        if is_of_difference == (self.columns is not None) or (is_of_difference and not left):
+            if scope == WHOLE:
+                self.left = min(self.left, left)
+            else:
+                self.left_in[scope] = min(self.left_in.get(scope, left), left)
+        else:
+            self.is_begun_otherwise = True
+
+    @property
+    def digest(self) -> str:
+        return part_digest(self.origin.name, self.table)
+
+
+def part_digest(transaction: str, table: TableName) -> str:
+    return hashlib.sha256("\0".join((transaction, *map(str, table))).encode()).hexdigest()[:24]
