@@ -11,6 +11,7 @@ from datetime import datetime
 import pytest
 
 from kingbus_node.cli.kubectl.arguments import LOGIN_DIR, OUTPUT, REPORT, parse
+from kingbus_node.cli.kubectl.commands import find_row
 from kingbus_node.cli.kubectl.login_files import read_files
 from kingbus_node.cli.times import parse_time
 from kingbus_node.dbserver.dba.login import Login
@@ -32,6 +33,16 @@ def test_command_is_spelt_in_one_way_that_means_the_same():
     ]
     assert typed.words() == words
     assert parse(words).values == typed.values
+
+
+def test_each_transaction_of_an_undo_is_a_word():
+    assert parse(["binlogs", "undo", "0-1-8", "--yes", "b.01:4"]).words()[2:] == ["0-1-8", "b.01:4", "--yes"]
+
+
+def test_search_of_the_archive_is_a_job_that_logs_in_only_for_columns():
+    words = ["binlogs", "search", "--column=price", "--from-archive"]
+    assert (find_row(words).job, find_row(words[:3]).job) == (True, False)
+    assert (parse(words).logs_in, parse([*words[:2], words[3]]).logs_in) == (True, False)
 
 
 def test_age_becomes_a_time_with_a_zone():
