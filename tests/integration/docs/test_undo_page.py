@@ -19,7 +19,9 @@ RUN, CONFLICTS = "## Run it", "### Rows have changed since"
 
 
 def test_undo_page(pool: Pool) -> None:
-    with closing(ManualShop(pool, Flavor.MARIADB)) as shop:
+    (pool.directory / "bucket").mkdir()
+    archive = {"url": f"file://{pool.directory}/bucket", "interval": "100ms"}
+    with closing(ManualShop(pool, Flavor.MARIADB, {"archive": archive})) as shop:
         reader, source = shop.reader, shop.source
         reader.words["BAD_GTID"] = "$BAD_GTID"  # the output keeps the real one
 
@@ -50,4 +52,22 @@ def test_undo_page(pool: Pool) -> None:
         wait_node()
         *_, gtid = re.findall(r"Z +(\S+) .* delete ", reader.type(search))
         reader.type(undo.replace("GTID", f"{gtid} --yes"))
+        assert ordered_items(source) == ["tea", "water", "cocoa", "juice"]
+
+        source.sql(
+            "CREATE TABLE shop.customers (id INT PRIMARY KEY, phone TEXT, visits INT)",
+            "INSERT INTO shop.customers VALUES (1, '101', 0), (2, '102', 0)",
+            *(f"UPDATE shop.customers SET phone = '', visits = 1 WHERE id = {number}" for number in (1, 2)),
+        )
+        reader.follow(PAGE, "### A bad release")
+        assert list(source.sql("SELECT phone, visits FROM shop.customers")) == [("101", 1), ("102", 1)]
+
+        shop.server("spare")
+        reader.preamble += "export KINGBUS_CLUSTER_DIR=$PWD\n"  # as `. cluster/env` does
+        reader.type("kingbus backup create --config kingbus.yaml --from db1:3306")
+        source.sql("DROP TABLE shop.orders")
+        reader.preamble += f"BAD_GTID={last_gtid(source)}\n"
+        wait_node()
+        assert "binlogs undo GTID --spare HOST:PORT" in reader.type("kingbus binlogs search --type ddl --time 1h")
+        reader.follow(PAGE, "### The binlog lacks the old rows")
         assert ordered_items(source) == ["tea", "water", "cocoa", "juice"]
