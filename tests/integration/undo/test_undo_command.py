@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import time
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -301,6 +302,7 @@ def test_merged_row_must_pass_its_check_constraint(sites, release):
 UNLOGGED = "SET sql_log_bin = 0; "
 REFUSALS = {
     "ddl": (TABLE, "TRUNCATE t", "", "ddl"),
+    "column-dropped": (TABLE, "ALTER TABLE t DROP n", "", "ddl"),
     "statement": (TABLE, f"SET binlog_format = STATEMENT; {UPDATE}", "", "statement"),
     "minimal": (TABLE, f"SET binlog_row_image = MINIMAL; {UPDATE}", "", "row_image"),
     "myisam": (f"{TABLE}; ALTER TABLE t ENGINE = MyISAM", UPDATE, "", "non_transactional"),
@@ -312,7 +314,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize("name", REFUSALS)
-def test_refusal_names_its_reason_and_the_restore(site, name):
+def test_refusal_names_its_reason_and_the_way_out(site, name):
     setup, mistake, later, reason = REFUSALS[name]
     site.run(setup)
     names = site.mistake(mistake)
@@ -320,7 +322,17 @@ def test_refusal_names_its_reason_and_the_restore(site, name):
     with site.unchanged():
         result = site.undo(*names, code=3)
     assert (result["action"], result["reason"]) == ("refused", reason)
-    assert f"--into HOST:PORT --table d.t --before-gtid {names[0]}`" in result["stderr"]
+    if name in ("ddl", "statement", "minimal", "columns-swapped"):
+        command = shlex.join(["kingbus", *site.arguments(*names, "--yes", "-o", "json"), "--spare", "HOST:PORT"])
+    else:
+        command = f"kingbus restore --into HOST:PORT --table d.t --before-gtid {names[0]}"
+    assert f"`{command}`" in result["stderr"]
+
+
+def test_advice_names_every_table_that_a_cascade_reaches(mariadb):
+    site, child = mariadb, "CREATE TABLE {} (id INT, KEY (id), FOREIGN KEY (id) REFERENCES {} (id) ON DELETE CASCADE)"
+    site.run("; ".join([TABLE, *(child.format(*pair) for pair in ("at", "bt", "cb"))]))
+    assert "in d.a, d.b, d.c, d.t from a backup" in site.undo(*site.mistake("DELETE FROM t"), code=3)["stderr"]
 
 
 def test_possible_cascade_is_refused_unless_it_is_accepted_or_logged(site):
@@ -331,7 +343,7 @@ def test_possible_cascade_is_refused_unless_it_is_accepted_or_logged(site):
         with site.unchanged():
             result = site.undo(*names, code=3)
         assert result["reason"] == "cascade"
-        assert "--table d.p --table d.c" in result["stderr"]
+        assert "in d.c, d.p from a backup" in result["stderr"]
     site.undo(*names, *([] if is_logged else ["--accept-cascades"]))
     assert site.run("SELECT COUNT(*), (SELECT COUNT(*) FROM c) FROM p") == [(2, 2 if is_logged else 1)]
 
@@ -360,7 +372,6 @@ def test_purged_transaction_is_told_from_a_mistyped_one(site):
         refusal = site.undo(name, code=3)["stderr"]
         assert "do not have" in site.undo(f"{name}999", code=3)["stderr"]
     assert f"has purged {name}" in refusal
-    assert f"--before-gtid {name}`" in refusal
 
 
 def test_triggers_are_refused_without_the_right_to_binlog_statements(site):

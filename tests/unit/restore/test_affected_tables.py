@@ -6,9 +6,12 @@ import pytest
 from unit.restore.test_table_selection import FUNCTION, TABLES, key, trigger
 
 from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.filtering.statements import judge_statement
+from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.jobs.recovery.inversion.removals import Removal, read_removal
 from kingbus_node.jobs.recovery.restore.tables.dependencies import Dependencies
+from kingbus_node.jobs.recovery.undo.lost_tables import staging_name
 
 DELETES, T = "ON DELETE CASCADE", (TableName("d", "t"),)
 
@@ -48,3 +51,14 @@ def test_affected_tables_follow_keys_and_triggers(history, mistake, affected):
 )
 def test_removal_is_told_from_other_ddl(sql, removal):
     assert read_removal(Statement(sql.encode(), "d")) == removal
+
+
+@pytest.mark.parametrize(
+    ("tables", "is_sent"), [(TableFilter(("d.t",)), True), (TableFilter(("d.*",), exclude=("d.t",)), False)]
+)
+def test_staging_table_keeps_its_name_and_is_filtered_like_its_table(tables, is_sent):
+    allowed, staging = AllowedTables(tables, ignore_case=False), staging_name("0-1-5", T[0])
+    assert str(staging) == "d._t_00595762186084_del"
+    assert allowed.allows(staging) is is_sent
+    for sql in (f"CREATE TABLE {staging} (id INT)", f"RENAME /* kingbus_undo */ TABLE {staging} TO d.t"):
+        assert judge_statement(Statement(sql.encode(), "d"), allowed) is is_sent

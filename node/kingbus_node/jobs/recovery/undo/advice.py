@@ -49,7 +49,7 @@ def with_advice(
         helps = helps and all((table.kind, table.engine) == ("BASE TABLE", "InnoDB") for table in present)
     if helps:
         command = ["kingbus", "binlogs", "undo", *arguments, "--spare", "HOST:PORT"]
-        where = f" in {list_some(list(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
+        where = f" in {list_some(sorted(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
         advice = f"To undo it{where} from a backup, with an empty server at HOST:PORT"
     else:
         command, advice = _restore(origins[0], tables), "To get the old rows from a backup, on a spare server"

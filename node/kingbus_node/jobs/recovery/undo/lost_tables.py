@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.create_table import CreateTable
@@ -18,10 +18,8 @@ from kingbus_node.dbserver.dba.sql_dump.tables import read_table as read_dumped_
 from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
 from kingbus_node.jobs.recovery.inversion.removals import Removal
+from kingbus_node.jobs.recovery.undo.origin import Origin
 from kingbus_node.util.sql_syntax import unquote
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.undo.mistake import Origin
 
 _KEPT_CHARACTERS: Final = 44  # of a table's name, so that its staging table's has at most 64
 
