@@ -27,7 +27,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.rows import ROW_EVENTS, STATEMENT_END, Cell, RowCounter, read_image, read_rows
 from kingbus_node.binlog.stream import Reader
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, Column, TableMap
-from kingbus_node.binlog.table_names import ChangeKind
+from kingbus_node.binlog.table_names import ChangeKind, TableName
 
 _E = EventType
 _INVERSE_TYPES: Final = {  # of an insert, an update and a delete
@@ -64,6 +64,13 @@ class MappedTable:
     def only(self, positions: Iterable[int]) -> MappedTable:
         """Return the description of images that have only these columns."""
         return replace(self, absent=frozenset(range(len(self.map.columns))).difference(positions))
+
+    def renamed(self, name: TableName) -> MappedTable:
+        """Return the description of the same images as rows of another table."""
+        rest, names = self.definition, b""
+        for data in (str(part).encode() for part in name):  # each has its length before it, and a zero byte after it
+            rest, names = rest[rest[0] + 2 :], names + b"%c%s\0" % (len(data), data)
+        return replace(self, definition=names + rest, map=replace(self.map, name=name))
 
     def values(self, image: bytes) -> dict[int, bytes | None]:
         """Split an image into its values without their lengths, by column."""
