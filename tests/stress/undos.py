@@ -1,7 +1,7 @@
 """``make undos``: make random mistakes and random later work, run `binlogs undo`, and compare the tables with a model.
 
 A seed fixes the tables, the source's global time zone and sql_mode, and all statements. A refusal, a conflict and a dry
-run must write nothing. A replica of the node must end with the source's bytes.
+run must write nothing. A replica of the node must end with the source's bytes. `undo_twins` has the second part.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from kingbus_node.demo.servers.replication import Upstream, executed_gtids, repl
 from kingbus_node.demo.waiting import wait_until
 from stress import undo_model
 from stress.undo_model import KEY, Change, Conflict, Tables
+from stress.undo_twins import Twins
 from stress.undo_workload import DATABASE, WITH_TRIGGERS, Table, Workload, missing
 
 _REFUSED, _CONFLICTS = 3, 4
@@ -256,16 +257,25 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=10, help="the number of seeds")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20), help="the first seed")
-    parser.add_argument("--rounds", type=int, default=8, help="the mistakes of each seed")
+    parser.add_argument("--rounds", type=int, default=8, help="each seed's mistakes that a model judges")
+    parser.add_argument("--accidents", type=int, default=9, help="each seed's mistakes that a twin judges")
     parser.add_argument("--release", choices=list(RELEASES), default="mysql-8.4")
     args = parser.parse_args()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the commands of a background job would ignore it
     log = progress_printer()
-    with temporary_pool("undos", lean=True) as pool:
-        undos = Undos(pool, args.release, log)
-        for seed in range(args.seed, args.seed + args.seeds):
-            undos.check(seed, args.rounds, refusals=seed == args.seed)
-    log("all is as the model says: " + ", ".join(f"{count} {kind}" for kind, count in undos.seen.most_common()))
+    seeds = range(args.seed, args.seed + args.seeds)
+    if args.rounds:
+        with temporary_pool("undos", lean=True) as pool:
+            undos = Undos(pool, args.release, log)
+            for seed in seeds:
+                undos.check(seed, args.rounds, refusals=seed == args.seed)
+        log("all is as the model says: " + ", ".join(f"{count} {kind}" for kind, count in undos.seen.most_common()))
+    if args.accidents:
+        with temporary_pool("undos", lean=True) as pool:
+            twins = Twins(pool, args.release, log)
+            for seed in seeds:
+                twins.check(seed, args.accidents)
+        log("all is as in the twins: " + ", ".join(f"{count} {kind}" for kind, count in twins.seen.most_common()))
 
 
 if __name__ == "__main__":

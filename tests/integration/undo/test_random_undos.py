@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 import pytest
+from stress.undo_application import HARMLESS, PLAIN, Accident
+from stress.undo_twins import Scenario, Twins
 from stress.undos import Undos
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
+
+SCENARIOS = (
+    Scenario(Accident.RELEASE, "customers", transactions=2, migrations=HARMLESS[:3], by_search=True),
+    Scenario(Accident.ORM, "items", "mixed", transactions=2),
+    Scenario(Accident.CASCADE, "customers", "minimal", migrations=HARMLESS),
+    Scenario(Accident.TRUNCATE, PLAIN, has_conflict=True),
+    Scenario(Accident.DROP, "items", "mixed"),
+)
 
 
 @pytest.mark.long(but="mariadb")
@@ -21,3 +31,15 @@ def test_random_mistakes_are_undone_as_the_model_says(pool: Pool, flavor: Flavor
 @pytest.mark.parametrize(("release", "seed"), [("mysql-8.0", 2), ("mysql-9.7", 3), ("mariadb-11.8", 4)])
 def test_random_mistakes_on_other_releases(pool: Pool, release: str, seed: int) -> None:
     Undos(pool, release, print).check(seed)
+
+
+@pytest.mark.long(but="mariadb")
+def test_database_equals_its_twin_after_everyday_accidents(pool: Pool, flavor: Flavor) -> None:
+    twins = Twins(pool, SOURCE[flavor], print)
+    twins.check(1, SCENARIOS)
+    assert twins.seen.keys() == {"with --spare", "conflicts", *(scenario.accident for scenario in SCENARIOS)}
+
+
+@pytest.mark.long
+def test_database_equals_its_twin_after_random_accidents_and_kills(pool: Pool, flavor: Flavor) -> None:
+    Twins(pool, SOURCE[flavor], print).check(2, len(Accident))
