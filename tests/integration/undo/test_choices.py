@@ -232,6 +232,20 @@ def test_search_finds_a_column_through_migrations_and_lists_what_it_cannot_tell(
     assert kingbus("binlogs", "search", since, "--column=d.t.x", *login).exit_code == 1
 
 
+def test_search_needs_no_login_if_the_binlog_has_the_names(site):
+    site.run(TABLE)
+    since, default = f"--time=@{now(site)}", site.source.value("SELECT @@binlog_row_metadata")
+    site.run(
+        "SET GLOBAL binlog_row_metadata = 'FULL'; UPDATE t SET b = 0, a = IF(id = 2, 0, a); "
+        f"SET GLOBAL binlog_row_metadata = '{default}'; UPDATE t SET a = 9"
+    )
+    site.undo(since, "--column=a", "--dry-run")  # waits for the node
+    login = [word for word in site.arguments(user="nobody")[2:] if not word.startswith("--save-dir")]
+    result = kingbus("binlogs", "search", since, "--column=a", "-o", "json", *login)
+    assert [one["rows"] for one in json.loads(result.stdout)] == [1]
+    assert (result.exit_code, "--defaults-file" in result.stderr) == (1, True)  # for the second update
+
+
 def test_range_that_starts_in_purged_binlogs_is_refused(site):
     site.run(TABLE)
     search = f"--time=@{now(site)}", "--table=d.t"

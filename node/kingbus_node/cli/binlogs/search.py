@@ -93,8 +93,13 @@ def search(
         _check_archive_option(option)
     criteria = replace(parse_criteria(tables, kinds, columns, when, until), min_rows=min_rows)
     with needs_node_extra():
-        from kingbus_node.jobs.recovery.search.job import SearchRequest, search_binlogs
+        from kingbus_node.jobs.recovery.search.job import SearchRequest
         from kingbus_node.jobs.recovery.search.spool import Spool
+
+        if columns:
+            from kingbus_node.jobs.recovery.undo.column_search import search_columns as begin_search
+        else:
+            from kingbus_node.jobs.recovery.search.job import search_binlogs as begin_search
     try:
         with (
             job.running() as context,
@@ -102,7 +107,7 @@ def search(
             closing(Spool()) if rows else nullcontext() as spool,
         ):
             request = SearchRequest(criteria, bool(option), spool, source)
-            result = search_binlogs(context, request)
+            result = begin_search(context, request)
             matches, gaps, hints = _print_found(request, result, form)
     except click.ClickException as error:
         if isinstance(error.__cause__, BrokenPipeError):

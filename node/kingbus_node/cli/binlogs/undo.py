@@ -140,7 +140,8 @@ def undo(
     if result.failure is not None:
         has_conflicts = isinstance(result.failure, ConflictsError)
         done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""
-        click.ClickException(printable(f"{result.failure}{done}")).show()
+        better = f". Before you skip rows, consider {shlex.join(result.suggested_options)}"
+        click.ClickException(printable(f"{result.failure}{better if result.suggested_options else done}")).show()
         raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
     if form == "table" and not job.dry_run:
         click.echo(printable(_summary(result, has_choice=bool(str(choice)))))

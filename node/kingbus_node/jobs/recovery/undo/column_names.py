@@ -68,7 +68,7 @@ class SourceColumns:
             statement = self._ddl[place]
             if altered_tables(statement, [table], str.lower):  # in another letter case, it may be another table
                 alter = altered_tables(statement, [table], str).get(table)
-                history.append((place, alter and Migration(str(place), alter)))
+                history.append((place, None if alter is None else Migration(str(place), alter)))
         return history
 
     def _read_present(self, table: TableName) -> tuple[str, ...] | None:

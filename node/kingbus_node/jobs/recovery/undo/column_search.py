@@ -1,0 +1,47 @@
+"""The job of ``kingbus binlogs search --column``, which follows migrations as an undo does."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
+from kingbus_node.jobs.recovery.search.columns import ColumnFilter
+from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult, open_binlogs
+from kingbus_node.jobs.recovery.search.model import Gap, Match, Note
+from kingbus_node.jobs.recovery.search.search import Search
+from kingbus_node.jobs.recovery.undo.column_names import SourceColumns
+
+
+def search_columns(context: JobContext, request: SearchRequest) -> SearchResult:
+    """Like `search_binlogs`, for criteria with columns. Also raises ServerError."""
+    binlogs = open_binlogs(context, request)
+    criteria, connections = request.criteria, ExitStack()
+
+    def log_in() -> Queries:
+        if request.from_archive:  # which lacks the newest DDL
+            names.read_ddl(ServedBinlogs(context.client).read(criteria.since))
+        try:
+            address = request.source or read_cluster(context.client).source
+            return connections.enter_context(closing(context.login.connect(address)))
+        except ServerError as error:
+            raise OperationError(
+                f"--column needs the names of columns from the source. Check --defaults-file and --source: {error}",
+                Reason.LOGIN,
+            ) from error
+
+    def run() -> Iterator[Match | Gap | Note]:
+        with connections:
+            names.read_ddl(binlogs.read(criteria.since))
+            yield from search.run(binlogs.read(criteria.since))
+        columns.check_names()
+
+    names = SourceColumns(criteria, log_in)
+    columns = ColumnFilter(criteria.columns, names)
+    search = Search(criteria, request.spool, columns=columns)
+    return SearchResult(run(), search, binlogs)
