@@ -360,6 +360,18 @@ def test_events_over_16_mib_are_counted_and_their_values_cut(searched):
 
 
 @pytest.mark.long(but="mariadb-10.11")
+def test_column_is_found_in_compressed_events_and_in_the_archive(searched, tmp_path, monkeypatch):
+    (tmp_path / "my.cnf").write_text("[client]\nuser=root\n")
+    monkeypatch.setenv("KINGBUS_ADMIN", searched.inputs()[0][1])
+    compress, undo = searched.compression()
+    searched.sql(
+        "CREATE DATABASE cols", "USE cols", "CREATE TABLE t (n INT, s TEXT)", "INSERT INTO t VALUES (1, ''), (2, '')",
+        *compress, "UPDATE t SET n = 2, s = REPEAT('x', 900)", "UPDATE t SET s = ''", *undo,
+    )  # fmt: skip
+    found = searched.search("--column=cols.t.n", f"--defaults-file={tmp_path / 'my.cnf'}")
+    assert summary(found) == [("cols.t", "update", 1)]
+
+
 def test_closed_pipe_ends_quietly(searched):
     searched.sql("CREATE DATABASE piped", "CREATE TABLE piped.t (t LONGTEXT)")
     searched.sql(*["INSERT INTO piped.t VALUES (REPEAT('x', 100000))"] * 20)
