@@ -25,7 +25,6 @@ kingbus binlogs list --admin 10.0.0.1:8080
 kingbus binlogs purge --before 7d
 kingbus binlogs search --table shop.orders --type delete --time 2h
 kingbus binlogs undo 3e11fa47-71ca-11e1-9e33-c80aa9429562:9104 --defaults-file dba.cnf
-kingbus binlogs undo --time 14:00 --until 15:00 --column shop.users.phone
 kingbus candidates add db3:3306
 kingbus candidates retire db1:3306
 kingbus certs 10.0.0.1 10.0.0.2 10.0.0.3 --to certs
