@@ -2,18 +2,17 @@
 
 1. A dropped table is created under a staging name, and the undo writes its rows there.
 2. It gets its triggers. One RENAME then shows all such tables, and is the record in the binlog that they are back.
-3. Until then nothing counts: a run that fails drops the staging tables, and a run that finds some starts them anew.
+3. Until then nothing counts: a run that fails drops the staging tables, and a run that finds some starts over.
 4. A table that exists gets its former counter before its first row, so that no application takes a lost key.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 
-from kingbus_node.binlog.changed_tables import Statement, changed_tables
+from kingbus_node.binlog.filtering.tables import shadowed_tables
 from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.create_table import CreateTable
@@ -23,78 +22,10 @@ from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
-from kingbus_node.jobs.recovery.inversion.removals import read_removal
 from kingbus_node.jobs.recovery.undo.choice import Choice
 from kingbus_node.jobs.recovery.undo.ddl import MARK, accept_definitions, run_ddl
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable, counter_of
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Part, part_digest
-from kingbus_node.jobs.recovery.undo.records import WHOLE, ProgressRecord
-
-
-class ReturnRecord:
-    """What the log since a mistake says about its lost tables. No I/O."""
-
-    def __init__(self, mistake: Mistake, fold: Callable[[str], str]) -> None:
-        self.returned: dict[LostTable, str] = {}  # with the transaction that renamed it
-        self._lost, self._fold = mistake.lost, fold
-        self._own = {lost.origin.name for lost in self._lost}
-        self._passed: set[str] = set()  # those of them that have been read
-        self._dropped = {lost.name: lost for lost in self._lost if lost.removal.drops}
-        self._tables = {part.table for part in mistake.parts} | set(self._dropped)
-        self._staged_parts = {
-            part_digest(part.origin.name, self._dropped[part.table].staging): part
-            for part in mistake.parts
-            if part.table in self._dropped
-        }
-        self._written: set[Part] = set()  # to the staging tables that exist
-
-    @property
-    def pending(self) -> list[LostTable]:
-        """The tables that no earlier run has finished."""
-        parts = ((lost, lost.origin.parts.get(lost.name)) for lost in self._lost if lost not in self.returned)
-        return [lost for lost, part in parts if part is None or part.left]
-
-    def explains(self, statement: Statement, transaction: str) -> bool:
-        """Take account of a statement, and return whether it is no later alteration of the mistake's tables."""
-        if transaction in self._own:
-            self._passed.add(transaction)
-            return True
-        if not self._dropped:
-            return False
-        if record := ProgressRecord.parse(statement.data):
-            if record.scope == WHOLE and record.digest in self._staged_parts:
-                self._written.add(self._staged_parts[record.digest])
-            return False
-        named = [table for table, kinds in changed_tables(statement) if kinds[0] is ChangeKind.DDL]
-        removal = read_removal(statement)
-        hit = {table for table in self._tables if self._names(named, table)}
-        staged = [lost for lost in self._dropped.values() if self._names(named, lost.staging)]
-        for lost in staged:
-            written = {part for part in self._written if part.table == lost.name}
-            if removal is not None:
-                self._written -= written
-            elif lost.name in hit:
-                self.returned[lost] = transaction
-                for part in filter(None, (*written, lost.origin.parts.get(lost.name))):
-                    part.left = 0
-        if staged and removal is None:
-            return True
-        # A new table of the same name is judged by its present columns.
-        return bool(hit) and (removal is None or removal.drops) and all(map(self._is_gone, hit))
-
-    def _is_gone(self, table: TableName) -> bool:
-        """Return whether a table has been dropped at this place in the log, and none of its rows are back."""
-        lost = self._dropped.get(table)
-        if lost is None or lost in self.returned or lost.origin.name not in self._passed:
-            return False
-        part = lost.origin.parts.get(table)
-        return part is None or (part.left == part.rows and not part.left_in)
-
-    def _names(self, names: list[TableName], table: TableName) -> bool:
-        return any(
-            all(one is None or self._fold(one) == self._fold(str(own)) for one, own in zip(name, table, strict=True))
-            for name in names
-        )
+from kingbus_node.jobs.recovery.undo.mistake import Mistake
 
 
 class Returning:
@@ -183,7 +114,9 @@ class Returning:
             name, triggers = lost.name, lost.triggers
             if lost in self._absent:
                 also = f" and {len(triggers)} {'trigger' if len(triggers) == 1 else 'triggers'}" if triggers else ""
-                yield f"{name} returns with its definition{also}, once it is complete."
+                yield f"{name} returns with its definition{also}. Until it is complete, it is {lost.staging}."
+                if name not in shadowed_tables(lost.staging):
+                    yield "Warning: that name is cut short, so a table filter that names the table must list it too."
                 collation = self._collation(name.database)
                 if collation and any(trigger.database_collation != collation for trigger in triggers):
                     yield f"Warning: the variables in its triggers get the database's present collation, {collation}."
@@ -255,12 +188,7 @@ def _redirect(mistake: Mistake, staged: Mapping[TableName, TableName]) -> None:
     """Make the changes of some tables those of their staging tables."""
 
     def moved(mapped: MappedTable) -> MappedTable:
-        if (name := staged.get(mapped.map.name)) is None:
-            return mapped
-        data, table = mapped.definition, str(name.table).encode()
-        at = data[0] + 2  # the database and the table each have a length before them, and a zero byte after them
-        definition = data[:at] + bytes([len(table)]) + table + data[at + 1 + data[at] :]
-        return replace(mapped, definition=definition, map=replace(mapped.map, name=name))
+        return mapped.renamed(staged.get(mapped.map.name, mapped.map.name))
 
     mistake.maps = {moved(mapped): number for mapped, number in mistake.maps.items()}
     for part in mistake.parts:

@@ -24,7 +24,7 @@ from kingbus_node.jobs.recovery.undo.alterations import altered_tables
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, part_digest
 from kingbus_node.jobs.recovery.undo.records import ProgressRecord
-from kingbus_node.jobs.recovery.undo.returning import ReturnRecord
+from kingbus_node.jobs.recovery.undo.return_record import ReturnRecord
 
 _XA_OUTCOME: Final = re.compile(rb"XA (COMMIT|ROLLBACK) (.*)", re.DOTALL)
 _QUIET_BYTES: Final = 64 << 20  # of binlogs that are read without showing progress
