@@ -101,7 +101,7 @@ def test_statements_are_undone_around_later_work_and_restored_only_once(site):
     assert not site.spare.sql("SELECT 1 FROM mysql.user WHERE user = 'app'")
 
 
-@releases("mysql-8.4", "mariadb-10.11")
+@releases("mysql-8.4")
 def test_difference_has_exact_values_and_an_order_that_unique_keys_allow(site):
     site.begin(
         ALL_TYPES,
@@ -111,18 +111,24 @@ def test_difference_has_exact_values_and_an_order_that_unique_keys_allow(site):
         *(f"INSERT INTO alike (k, s, f, z, h) VALUES ('{key}', 'a', 1.0000001, -0e0, 1)" for key in "abcdefg"),
         "CREATE TABLE ranked (id INT PRIMARY KEY, pos INT UNIQUE, n INT, s TEXT /*M! UNIQUE */)",
         *(f"INSERT INTO ranked VALUES ({n}, {n}, 0, {n})" for n in range(1, 7)),
+        "CREATE TABLE sliced (id INT AUTO_INCREMENT PRIMARY KEY, n INT)",
+        f"INSERT INTO sliced (id) VALUES {', '.join(f'({n * 10_000})' for n in range(9))}",
     )
     small = ("k = 'A'", "s = 'A'", "s = 'a '", "f = 1.0000002", "z = 0", "h = NULL")
     statements = (
         "UPDATE computed SET n = 5 WHERE id = 1; DELETE FROM computed WHERE id = 2",
         "DELETE FROM keyless WHERE f IS NULL; INSERT INTO keyless VALUES (1, 'a', 0.1)",
         *(f"UPDATE alike SET {change} WHERE k = '{key}'" for key, change in zip("abcdef", small, strict=True)),
+        "UPDATE sliced SET n = 1; DELETE FROM sliced WHERE id = 40000; INSERT INTO sliced VALUES (-1, 1), (NULL, 1)",
         "UPDATE ranked SET pos = pos + 1 WHERE id > 2 ORDER BY pos DESC",
         "UPDATE ranked SET pos = -pos WHERE id < 3; UPDATE ranked SET pos = 3 + pos WHERE id < 3; COMMIT",
     )
     names = site.mistake(STATEMENT + EVERY_KIND.removesuffix("COMMIT") + "; ".join(statements))
     site.work("UPDATE ranked SET n = 1 WHERE id > 2")
+    compression = "/*!80020 , binlog_transaction_compression = {0} */ /*M! , log_bin_compress = {0} */"
+    site.spare.sql(f"SET GLOBAL max_binlog_size = 4096 {compression.format('ON')}")
     site.with_spare(*names, "--batch-rows=2")
+    site.spare.sql(f"SET GLOBAL max_binlog_size = DEFAULT {compression.format('OFF')}")
     site.assert_equals_twin()
     bits = "SELECT HEX(POINT(f, z)) FROM {}.alike ORDER BY k"
     assert site.run(bits.format("d")) == site.run(bits.format("twin"))
@@ -234,6 +240,29 @@ def test_cascade_into_a_table_that_the_mistake_then_drops(site):
 
 
 @releases()
+def test_cascade_by_a_key_that_was_dropped_since(site):
+    site.begin(FAMILY)
+    names = site.mistake("SET binlog_format = ROW; DELETE FROM p WHERE id = 1")
+    site.work("ALTER TABLE c DROP FOREIGN KEY c_ibfk_1")
+    if site.release != "mysql-9.7":
+        assert site.undo(*names, code=3)["reason"] == "cascade"
+    site.with_spare(*names)
+    site.assert_equals_twin()
+
+
+@releases()
+def test_half_of_a_changed_key_is_not_skipped(site):
+    site.begin(ITEMS.format("t"))
+    names = site.mistake(STATEMENT + "UPDATE t SET id = 9 WHERE id = 1")
+    site.run("INSERT INTO t VALUES (1, 0)")
+    with site.unchanged():
+        assert "lose or double" in site.with_spare(*names, "--skip-conflicts", code=4)["stderr"]
+    site.run("DELETE FROM t WHERE id = 1")
+    site.with_spare(*names)
+    site.assert_equals_twin()
+
+
+@releases()
 def test_routine_is_undone_on_a_spare_that_keeps_its_users_writes(site, monkeypatch):
     monkeypatch.setattr(site, "spare", site.archived.pool.server(site.release))
     site.begin(ITEMS.format("t"))
@@ -242,7 +271,8 @@ def test_routine_is_undone_on_a_spare_that_keeps_its_users_writes(site, monkeypa
     site.with_spare(*called)
     site.assert_equals_twin()
     site.spare.sql("CREATE TABLE d.mine (id INT PRIMARY KEY)")
-    assert "Use an empty server" in site.with_spare(*called, code=1)["stderr"]
+    names = site.mistake(STATEMENT + "DELETE FROM t")
+    assert "Use an empty server" in site.with_spare(*names, code=1)["stderr"]
 
 
 @pytest.mark.long

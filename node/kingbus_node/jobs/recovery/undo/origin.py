@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.undo.records import WHOLE
@@ -55,6 +55,14 @@ class Part:
     is_begun_otherwise: bool = False  # an earlier run has numbered the changes in the other way
     scope: int = WHOLE  # what this run undoes of it; see `records`
     left_in: dict[int, int] = field(default_factory=dict)  # what earlier runs have left of narrower scopes
+
+    @property
+    def may_split_updates(self) -> bool:
+        """Whether a delete and an insert may be one update, in which a spare server has found no common key."""
+        transaction = self.origin.transaction
+        has_both = all(transaction.counts[self.table, kind] for kind in (ChangeKind.INSERT, ChangeKind.DELETE))
+        only_replaces = transaction.kinds == {(ChangeKind.INSERT,), (ChangeKind.DELETE,)}
+        return self.columns is not None and has_both and not only_replaces
 
     def to_record(self, left: int) -> int:
         """Return the number for a savepoint. A difference has other changes than the binlog, in another order."""

@@ -9,6 +9,7 @@ table stands in for the transaction's row events. It stays on the spare, so a se
 `rehearsal`   restores those tables, and stops the replay before and after each transaction
 `definers`    stands in for the accounts under which their triggers run
 `comparison`  the SQL that keeps a table's rows, finds the changed ones, and logs them in the spare's binlog
+`workbench`   the sessions that run it
 `record`      describes the differences that a spare has
 `images`      reads their rows from its binlog
 `ordering`    pairs the old and new rows, and puts the changes into an order that unique keys allow

@@ -6,104 +6,24 @@ because only the server can encode every value exactly as the source would have 
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Sequence
-from concurrent.futures import wait
-from contextlib import suppress
+from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from typing import Final
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.columns import TableColumn
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
-from kingbus_node.dbserver.dba.position import read_position
-from kingbus_node.dbserver.dba.row_events import log_whole_rows
-from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
-from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.tables import TableDefinition
 from kingbus_node.jobs.recovery.inversion.forms import EXACT_SESSION
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.undo.mistake import Origin
 from kingbus_node.jobs.recovery.undo.spare.record import SCHEMA, Difference
-from kingbus_node.util.threads import in_thread
+from kingbus_node.jobs.recovery.undo.spare.workbench import CONNECTIONS, Workbench
 
-_LOCK: Final = "kingbus_undo_comparison"
-_TIMEOUT: Final = 7 * 86_400  # seconds; the command's other session notices a lost server
-_TICK: Final = 0.2  # seconds
-_EXACT_TYPES: Final = (
-    "tinyint", "smallint", "mediumint", "int", "bigint", "decimal", "year", "date", "time", "datetime", "timestamp",
-)  # fmt: skip
+_SLICED_RANGE: Final = 10_000  # of keys, from which several connections share a table
+_INTEGERS: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
+_EXACT_TYPES: Final = (*_INTEGERS, "decimal", "year", "date", "time", "datetime", "timestamp")
 _INDEX: Final = f"{SCHEMA}.lookup"
-
-
-def end_comparison(spare: DbaSession) -> None:
-    """End the connection of a `Workbench`, whose statement outlives a command that is killed."""
-    with suppress(ServerError):
-        if holder := spare.value(f"SELECT IS_USED_LOCK('{_LOCK}')"):
-            spare.run(f"KILL {holder}")
-
-
-class Workbench:
-    """A second session on the spare, for long statements. Methods raise ServerError and OperationError.
-
-    Open it while the server has the settings of a replay, and call `close` once.
-    """
-
-    def __init__(self, spare: DbaSession) -> None:
-        self._spare = spare
-        self.session = session = DbaSession(spare.login, spare.address, job=spare.job)
-        if denied := log_whole_rows(session):
-            raise OperationError(f"{spare.login.user} may not set {denied} on {spare.address}", Reason.PRIVILEGES)
-        session.connection.set_timeout(_TIMEOUT)
-        unlimited = "max_statement_time = 0, check_constraint_checks = 0"
-        session.run(
-            f"SET SESSION sql_log_bin = 0, sql_big_selects = 1, wait_timeout = {_TIMEOUT}",
-            f"SET SESSION {unlimited if session.dialect.is_mariadb else 'max_execution_time = 0'}",
-            "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",  # a copy then locks no rows
-            EXACT_SESSION,
-            f"DO GET_LOCK('{_LOCK}', 0)",
-            f"CREATE DATABASE {SCHEMA}",
-        )
-
-    def close(self) -> None:
-        self.session.close()
-
-    def run(self, statement: str) -> str:
-        """Run a statement that the user can interrupt, and return its first value."""
-        future = in_thread("kingbus-compare", lambda: self.session.value(statement))
-        try:
-            while not wait([future], _TICK).done:
-                self._spare.tick()
-        except BaseException:
-            end_comparison(self._spare)
-            self.session.connection.interrupt()
-            wait([future])
-            raise
-        return future.result()
-
-    def count(self, table: str) -> int:
-        return int(self.run(f"SELECT COUNT(*) FROM {table}"))
-
-    def store(self, table: str, select: str) -> int:
-        """Keep the rows of a query in a new table without indexes, and return their number."""
-        try:
-            self.run(f"CREATE TABLE {table} ENGINE = MyISAM {select}")  # which writes each row only once
-        except QueryError:  # the engine is turned off, or lacks a type
-            self.run(f"CREATE TABLE {table} ENGINE = InnoDB {select}")
-        return self.count(table)
-
-    def log(self, statement: str, server_id: int) -> None:
-        """Run a statement with the binlog on, but not under the server's own name: that marks a user's writes, which no
-        later load may delete. `server_id`: of a source.
-        """
-        session = self.session
-        if session.dialect.is_mariadb:
-            name, own = f"server_id = {min(read_position(session).writers(), default=server_id)}", []
-        else:
-            name, own = f"gtid_next = '{uuid.uuid4()}:1'", ["SET SESSION gtid_next = AUTOMATIC"]
-        session.run("SET SESSION sql_log_bin = 1", f"SET SESSION {name}")
-        self.run(statement)
-        session.run(*own, "SET SESSION sql_log_bin = 0")
 
 
 class Comparison:
@@ -112,9 +32,12 @@ class Comparison:
     def __init__(self, bench: Workbench, number: int, origin: Origin, name: TableName, table: TableDefinition) -> None:
         self._bench, self._origin, self._name, self._definition = bench, origin, name, table
         self._table = quote_table(name)
-        self._copy, self._old, self._new, self._logged = (
-            f"{SCHEMA}.{role}_{number}" for role in ("copy", "old", "new", "logged")
-        )
+        self._prefix = f"{SCHEMA}.t{number}"
+        self._logged = f"{self._prefix}_logged"
+        self._ranges = ["TRUE"]  # conditions that divide the rows. The next three have a table for each
+        self._copies: list[str] = []
+        self._old: list[str] = []
+        self._new: list[str] = []
         self._stored = [column for column in table.columns if not column.is_virtual]
         self._plain = [column for column in table.columns if not column.formula]
         named = {column.name.lower(): column for column in self._stored}
@@ -127,35 +50,57 @@ class Comparison:
     def keep_rows(self, *, in_place: bool) -> None:
         """Remember the rows before the transaction. `in_place`: the server will not apply it."""
         if in_place:
-            self._copy, self._rows = self._table, self._bench.count(self._table)
-        else:
-            self._rows = self._bench.store(self._copy, f"SELECT {_listed('o', self._stored)} FROM {self._table} o")
+            self._copies, self._rows = [self._table], self._bench.count([self._table])
+            return
+        self._ranges = self._divide()
+        select = f"SELECT {_listed('o', self._stored)} FROM {self._table} o"
+        self._copies, self._rows = self._store("copy", (f"{select} WHERE {one}" for one in self._ranges))
+
+    def _divide(self) -> list[str]:
+        """Return a range of a numeric key for each connection."""
+        if not self.key or self.key[0].type not in _INTEGERS:
+            return self._ranges
+        first = self.key[0].quoted_name
+        low, high = (int(self._bench.run(f"SELECT {end}({first}) FROM {self._table}") or 0) for end in ("MIN", "MAX"))
+        if high - low < _SLICED_RANGE:
+            return self._ranges
+        cuts = [low + (high - low) * number // CONNECTIONS for number in range(1, CONNECTIONS)]
+        inner = (f"{first} >= {start} AND {first} < {end}" for start, end in pairwise(cuts))
+        return [f"{first} < {cuts[0]}", *inner, f"{first} >= {cuts[-1]}"]
+
+    def _store(self, role: str, selects: Iterable[str]) -> tuple[list[str], int]:
+        tables = {f"{self._prefix}_{role}_{number}": select for number, select in enumerate(selects)}
+        return list(tables), self._bench.store(tables)
 
     def compare(self, *, is_emptied: bool) -> None:
         """Keep only the rows that differ, after the transaction."""
-        rows = 0 if is_emptied else self._bench.count(self._table)
+        rows = 0 if is_emptied else self._bench.count(f"{self._table} WHERE {one}" for one in self._ranges)
         if not rows:
-            self._old, self._old_rows = self._copy, self._rows
+            self._old, self._old_rows = self._copies, self._rows
             return
         if self.key:
             self._compare_by_key(rows)
         else:
             self._compare_by_values()
-        self._bench.run(f"DROP TABLE IF EXISTS {self._copy}, {_INDEX}")
+        self._bench.drop([*self._copies, _INDEX])
 
     def _compare_by_key(self, rows: int) -> None:
         bench, table, first = self._bench, self._table, self.key[0].quoted_name
         old, new = (f"SELECT {_listed(row, self._stored)} FROM" for row in "on")
         on_key = "ON " + " AND ".join(f"o.{column.quoted_name} = n.{column.quoted_name}" for column in self.key)
         differs = f"n.{first} IS NULL OR NOT ({' AND '.join(map(_is_same, self._plain))})"
-        self._old_rows = bench.store(self._old, f"{old} {self._copy} o LEFT JOIN {table} n {on_key} WHERE {differs}")
-        self._new_rows = bench.store(self._new, f"{new} {self._old} o STRAIGHT_JOIN {table} n {on_key}")
+        changed = (f"{old} {copy} o LEFT JOIN {table} n {on_key} WHERE {differs}" for copy in self._copies)
+        self._old, self._old_rows = self._store("old", changed)
+        updated = (f"{new} {some} o STRAIGHT_JOIN {table} n {on_key}" for some in self._old)
+        self._new, self._new_rows = self._store("new", updated)
         # Only new keys need an index of the old ones, and the counts tell whether there are any.
         if rows != self._rows - self._old_rows + self._new_rows:
-            keys = f"SELECT {_listed('o', self.key)} FROM {self._copy} o"
-            bench.run(f"CREATE TABLE {_INDEX} (PRIMARY KEY ({self._key_parts()})) ENGINE = InnoDB {keys}")
+            key = _listed("", self.key)
+            empty = f"SELECT {key} FROM {self._copies[0]} LIMIT 0"
+            bench.run(f"CREATE TABLE {_INDEX} (PRIMARY KEY ({self._key_parts()})) ENGINE = InnoDB {empty}")
+            bench.run_all([f"INSERT INTO {_INDEX} ({key}) SELECT {key} FROM {copy}" for copy in self._copies])
             added = f"{new} {table} n LEFT JOIN {_INDEX} o {on_key} WHERE o.{first} IS NULL"
-            bench.run(f"INSERT INTO {self._new} ({_listed('', self._stored)}) {added}")
+            bench.run(f"INSERT INTO {self._new[0]} ({_listed('', self._stored)}) {added}")
             self._new_rows = bench.count(self._new)
 
     def _key_parts(self) -> str:
@@ -169,23 +114,22 @@ class Comparison:
 
     def _compare_by_values(self) -> None:
         """Keep all copies of each row whose number of copies has changed."""
-        digest = _digest(self._plain)
+        digest, (copy,) = _digest(self._plain), self._copies
         self._bench.run(
             f"CREATE TABLE {_INDEX} (digest BINARY(32) PRIMARY KEY) ENGINE = InnoDB SELECT digest FROM ("
-            f"SELECT {digest} AS digest, -1 AS delta FROM {self._copy} o UNION ALL SELECT {digest}, 1 "
+            f"SELECT {digest} AS digest, -1 AS delta FROM {copy} o UNION ALL SELECT {digest}, 1 "
             f"FROM {self._table} o) counted GROUP BY digest HAVING SUM(delta) <> 0"
         )
         select, changed = f"SELECT {_listed('o', self._stored)}", f"STRAIGHT_JOIN {_INDEX} i ON i.digest = {digest}"
-        self._old_rows = self._bench.store(self._old, f"{select} FROM {self._copy} o {changed}")
-        self._new_rows = self._bench.store(self._new, f"{select} FROM {self._table} o {changed}")
+        self._old, self._old_rows = self._store("old", [f"{select} FROM {copy} o {changed}"])
+        self._new, self._new_rows = self._store("new", [f"{select} FROM {self._table} o {changed}"])
 
     def log(self) -> Difference:
         """Write the old and then the new rows to the binlog, once the replay has ended. Also raises CannotUndoError."""
-        for rows, count in ((self._old, self._old_rows), (self._new, self._new_rows)):
-            if count:
+        for rows in (*self._old, *self._new):
+            if self._bench.run(f"SELECT 1 FROM {rows} LIMIT 1"):
                 self._log_rows(rows)
-        scratch = {self._old, self._new, self._logged} - {self._table}
-        self._bench.run(f"DROP TABLE IF EXISTS {', '.join(scratch)}")
+        self._bench.drop({*self._old, *self._new, self._logged} - {self._table})
         positions = {column.name.lower(): at for at, column in enumerate(self._definition.columns)}
         others = (index for index in self._definition.unique_indexes if index != self._index and all(index.columns))
         return Difference(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
+from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.filtering.references import tokens_of
@@ -14,6 +15,9 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
+
+_MARK: Final = 1_802_071_655  # a limit that has no effect, and by which a stand-in is known
+_OPTIONS: Final = f"WITH MAX_CONNECTIONS_PER_HOUR {_MARK} ACCOUNT LOCK"
 
 
 def trigger_definer(statement: Statement) -> Account | None:
@@ -34,7 +38,7 @@ def standing_in(spare: DbaSession, definers: Collection[Account], databases: Col
 
     If that fails and a trigger does run, the replay stops and names its definer.
     """
-    created = []
+    _drop_stand_ins(spare)  # of a run that was killed
     try:
         for user, host in sorted(definers):
             if user in ("", spare.login.user):  # the server might choose it for this command's next login
@@ -42,13 +46,16 @@ def standing_in(spare: DbaSession, definers: Collection[Account], databases: Col
             account, password = f"{quote(user)}@{quote(host)}", quote(f"{secrets.token_hex(14)}-Aa1")
             rights = "SELECT, INSERT, UPDATE, DELETE, TRIGGER"
             with suppress(QueryError, Refused):
-                run_while_read_only(spare, f"CREATE USER {account} IDENTIFIED BY {password} ACCOUNT LOCK")
-                created.append(account)
+                run_while_read_only(spare, f"CREATE USER {account} IDENTIFIED BY {password} {_OPTIONS}")
                 run_while_read_only(
                     spare, *(f"GRANT {rights} ON {quote_name(one)}.* TO {account}" for one in databases)
                 )
         yield
     finally:
-        for account in created:
-            with suppress(ServerError):
-                run_while_read_only(spare, f"DROP USER {account}")
+        _drop_stand_ins(spare)
+
+
+def _drop_stand_ins(spare: DbaSession) -> None:
+    with suppress(ServerError):  # the next run will do it
+        for user, host in spare.query(f"SELECT User, Host FROM mysql.user WHERE max_connections = {_MARK}"):
+            run_while_read_only(spare, f"DROP USER {quote(str(user))}@{quote(str(host))}")

@@ -52,15 +52,10 @@ class LoggedRows:
 
 
 def _renamed(definition: bytes, name: TableName, flavor: Flavor) -> MappedTable:
-    logged = TableMap.parse(definition, flavor).name
-    if logged.database != SCHEMA:
-        raise BinlogError(f"expected the changed rows of {name}, found a write to {logged}")
-    definition = _spelled(name) + definition.removeprefix(_spelled(logged))
-    return MappedTable(definition, TableMap.parse(definition, flavor))
-
-
-def _spelled(name: TableName) -> bytes:
-    return b"".join(b"%c%s\0" % (len(data), data) for data in (str(part).encode() for part in name))
+    logged = MappedTable(definition, TableMap.parse(definition, flavor))
+    if logged.map.name.database != SCHEMA:
+        raise BinlogError(f"expected the changed rows of {name}, found a write to {logged.map.name}")
+    return logged.renamed(name)
 
 
 def _read_binlog(spare: DbaSession, file: str) -> Generator[bytes]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from itertools import count
 from pathlib import Path
 
@@ -27,15 +27,21 @@ from kingbus_node.jobs.recovery.restore.job import await_target
 from kingbus_node.jobs.recovery.restore.plan import Onward, RestorePlan, RestoreRequest
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start
-from kingbus_node.jobs.recovery.restore.tables.selection import TableSelection, parse_patterns, select_tables
+from kingbus_node.jobs.recovery.restore.tables.selection import (
+    WHOLE_SERVER,
+    TableSelection,
+    parse_patterns,
+    select_tables,
+)
 from kingbus_node.jobs.recovery.restore.tables.survey import check_filtering, follow_schema
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
 from kingbus_node.jobs.recovery.undo.lost_tables import read_lost_tables
 from kingbus_node.jobs.recovery.undo.mistake import Origin
-from kingbus_node.jobs.recovery.undo.spare.comparison import Comparison, Workbench, end_comparison
+from kingbus_node.jobs.recovery.undo.spare.comparison import Comparison
 from kingbus_node.jobs.recovery.undo.spare.definers import standing_in
 from kingbus_node.jobs.recovery.undo.spare.reach import Reach, read_definitions
 from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, Difference, StoredTable
+from kingbus_node.jobs.recovery.undo.spare.workbench import Workbench, end_comparison
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.startup import free_large_buffers
@@ -88,7 +94,7 @@ class Rehearsal:
                     at = plan.start.at and file_position(first.state)
                     start = find_replay_start(last, read_position(spare), str(spare.address), at=at)
                     self._survey(last, read_definitions(spare), start)
-                self._compare_all(into, plan)
+                self._compare_all(into, plan, last)
 
             loaded = () if plan.tables is None else (*self._all_tables(), *plan.tables.added)
             with standing_in(spare, self._reach.definers if loaded else (), {str(name.database) for name in loaded}):
@@ -117,15 +123,16 @@ class Rehearsal:
             check_filtering(last, start)
             wanted = parse_patterns(list(map(quote_table, tables)))
             return select_tables(wanted, self._reach.schema, ignore_case=self._ignores_case, must_exist=False)
-        except (OperationError, ValueError):
-            self._spare.observer.note("These tables cannot be replayed alone, as when a statement uses a view.")
+        except (OperationError, ValueError) as error:
+            self._spare.observer.note(f"The whole server is needed: {str(error).partition(f'. {WHOLE_SERVER}')[0]}.")
             return None
 
-    def _compare_all(self, into: RestoreInto, plan: RestorePlan) -> None:
+    def _compare_all(self, into: RestoreInto, plan: RestorePlan, last: Restore) -> None:
         """Begin on a server that is just before the first transaction."""
 
         def advance(origin: Origin, *, before: bool) -> None:
-            with self._open(origin, before=before) as later:
+            is_last = origin is self._origins[-1] and not before
+            with nullcontext(last) if is_last else self._open(origin, before=before) as later:
                 into.advance(plan, later, self._serve, self._listen, self._directory)
 
         with closing(Workbench(self._spare)) as bench:

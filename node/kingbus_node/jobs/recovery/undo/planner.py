@@ -1,0 +1,112 @@
+"""Read the tables and keys of a mistake from the source, and build its plan."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+
+from kingbus_node.binlog.invert import MappedTable
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
+from kingbus_node.jobs.recovery.inversion.cascades import cascades_of
+from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.inversion.tables import MatchedTable
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+from kingbus_node.jobs.recovery.undo.choice import Choice
+from kingbus_node.jobs.recovery.undo.constraints import Constraints
+from kingbus_node.jobs.recovery.undo.mistake import Mistake
+from kingbus_node.jobs.recovery.undo.plan import UndoPlan
+from kingbus_node.jobs.recovery.undo.request import UndoRequest
+from kingbus_node.jobs.recovery.undo.tables import UndoTable
+from kingbus_node.jobs.recovery.undo.writer import Writer, prepare_session
+
+
+class Planner:
+    """Methods raise CannotUndoError, other OperationErrors and ServerError."""
+
+    def __init__(
+        self,
+        session: DbaSession,
+        request: UndoRequest,
+        fold: Callable[[str], str],
+        staged: Mapping[TableName, TableName],
+        *,
+        needs_sql: bool,
+    ) -> None:
+        """`staged`: the names under which dropped tables are filled. `needs_sql`: row events will not do."""
+        self._session, self._request, self._fold = session, request, fold
+        self._staged, self._needs_sql = staged, needs_sql
+
+    @contextmanager
+    def plan(self, mistake: Mistake, choice: Choice) -> Iterator[tuple[UndoPlan, Mistake, int]]:
+        """Yield the plan, with the results of `Choice.narrowed`."""
+        session = self._session
+        maps: dict[TableName, dict[MappedTable, Transaction]] = {}
+        for origin in mistake.origins:
+            for mapped in origin.transaction.maps:
+                if origin.parts[mapped.map.name].left:
+                    maps.setdefault(mapped.map.name, {}).setdefault(mapped, origin.transaction)
+        keys = read_foreign_keys(session, maps, may_list=session.grants.has("PROCESS"))
+        keys = [replace(key, parent=self._staged.get(key.parent, key.parent)) for key in keys]
+        inverter = prepare_session(session, mistake)
+        inverter = None if self._needs_sql else inverter
+        tables: dict[TableName, UndoTable] = {}
+        for name, described in maps.items():
+            searched = [column for key in keys if self._is_same(key.parent, name) for column in key.referenced]
+            searched += [column for key in keys if self._is_same(key.child, name) for column in key.columns]
+            # SQL, also a backup's, stores a JSON document without the free space that updates in place have left in it.
+            has_sizes = inverter is not None and self._request.spare is None
+            matched = MatchedTable.read(
+                session, described, searched, compares_json_sizes=has_sizes, computes_columns=self._needs_sql
+            )
+            tables[name] = UndoTable(session, matched)
+        with choice.narrowed(mistake, tables, session.tick) as (chosen, undone_before):
+            self._check_unlogged_changes(chosen, tables, keys)
+            constraints = self._constraints(chosen, tables, keys)
+            writer = Writer(session, inverter, tables, mistake.largest_row)
+            with closing(UndoPlan(session, chosen, tables, constraints, writer, self._request.batch_rows)) as plan:
+                yield plan, chosen, undone_before
+
+    def _constraints(
+        self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
+    ) -> Constraints:
+        constraints = Constraints(self._session, mistake, tables)
+        for key in keys:
+            parent, child = (
+                next((table for name, table in tables.items() if self._is_same(name, end)), None)
+                for end in (key.parent, key.child)
+            )
+            constraints.add_foreign_key(key, parent, child)
+        return constraints
+
+    def _check_unlogged_changes(
+        self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
+    ) -> None:
+        """Refuse changes of which the binlog has only a part."""
+        acting = [] if self._request.accept_cascades else [key for key in keys if key.on_delete or key.on_update]
+        cascades = {
+            name: cascades_of([key for key in acting if self._is_same(key.parent, name)], table.matched)
+            for name, table in tables.items()
+        }
+        if not any(cascades.values()) and not any(table.matched.depends_on_time_zone for table in tables.values()):
+            return
+        for batch in mistake.batches(self._request.batch_rows):
+            self._session.tick()
+            for part, _, _, run in batch.pieces:
+                refuse, name = part.origin.transaction.cannot_undo, part.table
+                if run.before and run.table.absent and tables[name].matched.depends_on_time_zone:
+                    reason = f"changed {name}, in which a stored column depends on the time zone, and was not logged"
+                    raise refuse(Obstacle.GENERATED_COLUMN, reason)
+                for cascade in cascades[name] if run.hides_cascades and not part.origin.is_complete else ():
+                    if any(map(cascade.acts_on, run.changes())):
+                        part.origin.transaction.tables[cascade.child or name] = None
+                        raise refuse(
+                            Obstacle.CASCADE,
+                            f"changed {name}, from where a foreign key may have cascaded to {cascade.child}. The "
+                            "binlog lacks those rows. To undo only what was logged, add --accept-cascades",
+                        )
+
+    def _is_same(self, one: TableName, other: TableName) -> bool:
+        return all(self._fold(a or "") == self._fold(b or "") for a, b in zip(one, other, strict=True))

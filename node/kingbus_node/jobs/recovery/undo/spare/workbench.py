@@ -1,0 +1,115 @@
+"""The sessions that run a comparison's long statements on the spare server."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import wait
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.position import read_position
+from kingbus_node.dbserver.dba.row_events import log_whole_rows
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.jobs.recovery.inversion.forms import EXACT_SESSION
+from kingbus_node.jobs.recovery.undo.spare.record import SCHEMA
+from kingbus_node.util.threads import in_thread
+
+CONNECTIONS: Final = 4
+
+_LOCKS: Final = [f"kingbus_undo_comparison_{number}" for number in range(CONNECTIONS)]
+_TIMEOUT: Final = 7 * 86_400  # seconds; the command's other session notices a lost server
+_TICK: Final = 0.2  # seconds
+
+
+def end_comparison(spare: DbaSession) -> None:
+    """End the connections of a `Workbench`, whose statements outlive a command that is killed."""
+    for lock in _LOCKS:
+        with suppress(ServerError):
+            if holder := spare.value(f"SELECT IS_USED_LOCK('{lock}')"):
+                spare.run(f"KILL {holder}")
+
+
+class Workbench:
+    """Further sessions on the spare, which the user can interrupt. Methods raise ServerError and OperationError.
+
+    Open it while the server has the settings of a replay, and call `close` once.
+    """
+
+    def __init__(self, spare: DbaSession) -> None:
+        self._spare, self._sessions = spare, list[DbaSession]()
+        self.session = self._connect()
+        self.session.run(f"CREATE DATABASE {SCHEMA}")
+
+    def _connect(self) -> DbaSession:
+        spare, lock = self._spare, _LOCKS[len(self._sessions)]
+        session = DbaSession(spare.login, spare.address, job=spare.job)
+        self._sessions.append(session)
+        if denied := log_whole_rows(session):
+            raise OperationError(f"{spare.login.user} may not set {denied} on {spare.address}", Reason.PRIVILEGES)
+        session.connection.set_timeout(_TIMEOUT)
+        unlimited = "max_statement_time = 0, check_constraint_checks = 0"
+        session.run(
+            f"SET SESSION sql_log_bin = 0, sql_big_selects = 1, wait_timeout = {_TIMEOUT}",
+            f"SET SESSION {unlimited if session.dialect.is_mariadb else 'max_execution_time = 0'}",
+            "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",  # a copy then locks no rows
+            EXACT_SESSION,
+            f"DO GET_LOCK('{lock}', 0)",
+        )
+        return session
+
+    def close(self) -> None:
+        for session in self._sessions:
+            session.close()
+
+    def run(self, statement: str) -> str:
+        """Run a statement in `session`, and return its first value."""
+        return self.run_all([statement])[0]
+
+    def run_all(self, statements: Sequence[str]) -> list[str]:
+        """Run up to `CONNECTIONS` statements at once."""
+        while len(self._sessions) < len(statements):
+            self._connect()
+        work = zip(self._sessions, statements, strict=False)
+        futures = [in_thread("kingbus-compare", partial(session.value, statement)) for session, statement in work]
+        try:
+            while wait(futures, _TICK).not_done:
+                self._spare.tick()
+        except BaseException:
+            end_comparison(self._spare)
+            for session in self._sessions:
+                session.connection.interrupt()
+            wait(futures)
+            raise
+        return [future.result() for future in futures]
+
+    def count(self, tables: Iterable[str]) -> int:
+        return sum(map(int, self.run_all([f"SELECT COUNT(*) FROM {table}" for table in tables])))
+
+    def store(self, selects: Mapping[str, str]) -> int:
+        """Keep the rows of each query in a new table without indexes, and return their number."""
+        try:  # MyISAM writes each row only once
+            self.run_all([f"CREATE TABLE {table} ENGINE = MyISAM {select}" for table, select in selects.items()])
+        except QueryError:  # it is turned off, or lacks a type
+            self.drop(selects)
+            self.run_all([f"CREATE TABLE {table} ENGINE = InnoDB {select}" for table, select in selects.items()])
+        return self.count(selects)
+
+    def drop(self, tables: Iterable[str]) -> None:
+        self.run(f"DROP TABLE IF EXISTS {', '.join(tables)}")
+
+    def log(self, statement: str, server_id: int) -> None:
+        """Run a statement with the binlog on, but not under the server's own name: that marks a user's writes, which no
+        later load may delete. `server_id`: of a source.
+        """
+        session = self.session
+        if session.dialect.is_mariadb:
+            name, own = f"server_id = {min(read_position(session).writers(), default=server_id)}", []
+        else:
+            name, own = f"gtid_next = '{uuid.uuid4()}:1'", ["SET SESSION gtid_next = AUTOMATIC"]
+        session.run("SET SESSION sql_log_bin = 1", f"SET SESSION {name}")
+        self.run(statement)
+        session.run(*own, "SET SESSION sql_log_bin = 0")
