@@ -119,7 +119,7 @@ class UndoRun:
             result.saved_to = file.path
         if not self._request.accept_cascades:  # with a spare server, only the children may be left to undo
             parts = [part for part in mistake.parts if part.left or self._request.spare is not None]
-            check_former_keys(session, mistake, parts, since.dropped_keys)
+            check_former_keys(session, mistake, parts, {})
         returning = Returning(session, mistake, since.returns.pending, choice)
         left = sum(part.left for part in mistake.parts)
         if not left and not returning.tables:
