@@ -80,8 +80,10 @@ _TRIGGERS = (
     "marked BEFORE INSERT ON items FOR EACH ROW SET NEW.name = CONCAT(NEW.name, '!')",
     "added AFTER INSERT ON items FOR EACH ROW IF NEW.price THEN INSERT INTO audit VALUES (NEW.id, 'added'); END IF",
     "gone AFTER DELETE ON items FOR EACH ROW IF OLD.price THEN INSERT INTO audit VALUES (OLD.id, 'gone'); END IF",
-    "priced AFTER UPDATE ON items FOR EACH ROW IF NEW.price <> OLD.price "
-    "THEN INSERT INTO audit VALUES (0, 'priced'); END IF",
+    (
+        "priced AFTER UPDATE ON items FOR EACH ROW IF NEW.price <> OLD.price "
+        "THEN INSERT INTO audit VALUES (0, 'priced'); END IF"
+    ),
     "counted AFTER INSERT ON audit FOR EACH ROW IF NEW.what = 'priced' THEN UPDATE totals SET n = n + 1; END IF",
 )
 _TRIGGER_FIELDS = (

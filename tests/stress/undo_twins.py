@@ -173,7 +173,8 @@ class Twins:
             (app.work if has_updates else app.add_rows)()
         if not scenario.by_search:
             return self._dice.sample(gtids, len(gtids))
-        return [f"--time={start}", f"--until={_next_second()}", f"--type={_SEARCHED_TYPES[scenario.accident]}"]
+        kind = _SEARCHED_TYPES[scenario.accident]
+        return [f"--table={app.name}.*", f"--time={start}", f"--until={_next_second()}", f"--type={kind}"]
 
     def _column_options(self, scenario: Scenario) -> list[str]:
         prefix = self._dice.choice(["", f"{self._app.name}.{scenario.table}."])
@@ -189,7 +190,8 @@ class Twins:
         assert result["action"] == "conflicts", f"the write to row {key} is no conflict"
         listed = [row["key"]["id"] for row in result["conflict_rows"] if row["table"] == f"{app.name}.{scenario.table}"]
         assert {one % KEY_SHIFT for one in listed} == {key}, f"{listed} is not {key}"
-        if scenario.table == PLAIN:
+        # On a spare server, a delete and an insert look like a new key, of which no half may be skipped.
+        if scenario.table == PLAIN and not (scenario.accident is Accident.SCRIPT and scenario.may_need_spare):
             app.accept(key)
             result = self._undo([*arguments, "--skip-conflicts"], is_killed=scenario.is_killed)
             saved = (self._dba.directory / result["saved_to"]).read_text().splitlines()
