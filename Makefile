@@ -161,7 +161,7 @@ restores: venv servers ## undo mistakes, and restore servers and tables to 50 ra
 	PYTHONPATH=tests $(PY) -m stress.restores $(ARGS)
 
 .PHONY: undos
-undos: venv servers ## undo random mistakes after random later work, and compare with a model (ARGS="--seeds 20 --release mariadb-10.11")
+undos: venv servers ## undo random mistakes after random later work, and compare with a model and a twin (ARGS="--seeds 20 --release mariadb-10.11")
 	PYTHONPATH=tests $(PY) -m stress.undos $(ARGS)
 
 .PHONY: copies
@@ -240,7 +240,7 @@ bench-rewind: venv servers ## rejoin --rewind with 10 MB and 1 GB of tables, com
 	PYTHONPATH=tests $(PY) -m bench.rewind $(ARGS)
 
 .PHONY: bench-undo
-bench-undo: venv servers ## binlogs undo of 1,000 rows in 10 MB and 1 GB, and of a million rows compared with a dump (ARGS="--help")
+bench-undo: venv servers ## binlogs undo of 1,000 rows in 10 MB and 1 GB, also with --spare, and of a million rows compared with a dump (ARGS="--help")
 	PYTHONPATH=tests $(PY) -m bench.undo $(ARGS)
 
 .PHONY: bench-archive

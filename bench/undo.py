@@ -3,28 +3,34 @@
 The tables are written through the binlog, so the small mistakes lie at the end of a file of the table's size. The large
 mistake is compared with loading the same rows from a mysqldump file into an empty table. Both write to the same source,
 with the binlog on and a node reading it. Each time is that of the whole command, from the start of its process.
+
+With --spare, a small mistake in statement format is compared with ``restore --table`` from the same backup. Each of the
+two has a new server.
 """
 
 from __future__ import annotations
 
 import argparse
+import shutil
 
 from bench.figures import figure, settle
-from bench.recovery import Run, client_command, measure, time_pipeline
-from support.servers.archives import last_gtid
+from bench.recovery import BULK, NO_REDO, Run, client_command, measure, memory_figure, start_archiving, time_pipeline
+from support.servers.archives import last_gtid, wait_gtids_archived
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.dba import Dba, undo_arguments
-from kingbus_node.demo.servers.instance import Options, text
+from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, undo_arguments
+from kingbus_node.demo.servers.instance import Options, Server, text
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
+_PARTS = ("small", "large", "spare")
 _SMALL_ROWS = 1000
 _SMALL_SECONDS = 5
 _LARGE_RATIO = 2
+_SPARE_RATIO = 2
 _MEMORY_MB = 300
 _TIMEOUT = 1800
 _SEED_ROWS = 1000
@@ -38,18 +44,22 @@ _MISTAKES = {
 }
 
 
+def _create_tables(source: Server) -> None:
+    row = "(UUID(), RAND() * 1e6, REPEAT(CONCAT(HEX(RANDOM_BYTES(24)), REPEAT(' as usual', 12)), 6))"
+    source.sql(
+        "CREATE DATABASE shop",
+        *(f"CREATE TABLE shop.{name} {_COLUMNS}" for name in ("seed", "orders", "items")),
+        f"INSERT INTO shop.seed (who, cents, note) VALUES {', '.join([row] * _SEED_ROWS)}",
+    )
+
+
 class UndoBench:
     """A source, and a node that reads its binlog."""
 
     def __init__(self, pool: Pool, flavor: Flavor, log: Report) -> None:
         self._log = log
         self._source = pool.server(SOURCE[flavor], _OPTIONS)
-        row = "(UUID(), RAND() * 1e6, REPEAT(CONCAT(HEX(RANDOM_BYTES(24)), REPEAT(' as usual', 12)), 6))"
-        self._source.sql(
-            "CREATE DATABASE shop",
-            *(f"CREATE TABLE shop.{name} {_COLUMNS}" for name in ("seed", "orders", "items")),
-            f"INSERT INTO shop.seed (who, cents, note) VALUES {', '.join([row] * _SEED_ROWS)}",
-        )
+        _create_tables(self._source)
         self._node = pool.node(self._source)
         self._dba = Dba(pool.directory / "dba", self._source.binaries)
         self._megabytes = 0
@@ -115,19 +125,60 @@ class UndoBench:
         wait_until(lambda: text(self._source.value(history)) == "0", _TIMEOUT, "the source to purge old rows")
 
 
+def spare(pool: Pool, flavor: Flavor, megabytes: int, log: Report) -> None:
+    """Print the undo of a small mistake through a spare server, against a restore of its table of 1 kB rows."""
+    source = pool.server(SOURCE[flavor], BULK)
+    _create_tables(source)
+    copy = "INSERT INTO shop.orders (who, cents, note) SELECT who, cents, note FROM shop.seed"
+    source.sql("SET sql_log_bin = 0", *[NO_REDO] if flavor is Flavor.MYSQL else [], *[copy] * megabytes)
+    (pool.directory / "bucket").mkdir()
+    node, dba = start_archiving(pool, source, {"url": f"file://{pool.directory}/bucket", "interval": "1s"})
+    measure(dba, backup_arguments(source))
+    log(f"backed up a table of {megabytes} MB")
+    state = "SELECT COUNT(*), SUM(CRC32(CONCAT_WS(',', id, who, cents, note))) FROM shop.orders"
+    before = source.sql(state)
+    last = text(source.value(f"SELECT id FROM shop.orders ORDER BY id LIMIT {_SMALL_ROWS - 1}, 1"))
+    source.sql("SET binlog_format = STATEMENT", f"UPDATE shop.orders SET cents = -1 WHERE id <= {last}")
+    gtid = last_gtid(source)
+    wait_gtids_archived(source, node)
+    server = pool.server(SOURCE[flavor], _OPTIONS)
+    settle()
+    restored = measure(dba, restore_arguments(server, "--table=shop.orders", f"--before-gtid={gtid}"))
+    assert server.sql(state) == before, "the table was not restored"
+    log(f"restored it in {restored.seconds:.1f} s")
+    server.kill()
+    shutil.rmtree(server.data)
+    server = pool.server(SOURCE[flavor], _OPTIONS)
+    settle()
+    undone = measure(
+        dba, undo_arguments(node, gtid, f"--spare=127.0.0.1:{server.port}", "--config=kingbus.yaml", "--yes")
+    )
+    assert source.sql(state) == before, "the update was not undone"
+    name = f"undo --spare of {_SMALL_ROWS} rows in a table of {megabytes} MB"
+    value = f"{undone.seconds:.1f} s, against {restored.seconds:.1f} s for restore --table"
+    figure(name, value, undone.seconds / restored.seconds, _SPARE_RATIO, "x", at_least=False)
+    memory_figure(name, undone)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--megabytes", type=int, nargs="*", default=[10, 1000], help="the sizes for the small mistake")
     parser.add_argument("--rows", type=int, default=1_000_000, help="the rows of the large mistake")
     parser.add_argument("--mistakes", nargs="*", choices=list(_MISTAKES), default=list(_MISTAKES), help="its kinds")
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    args = parser.parse_args()
-    with temporary_pool("undo") as pool:
-        bench = UndoBench(pool, args.flavor, progress_printer())
-        for megabytes in sorted(args.megabytes):
-            bench.small(megabytes)
-        if args.mistakes:
-            bench.large(args.rows, args.mistakes)
+    parser.add_argument("--spare-megabytes", type=int, default=1000, help="the size of the table for --spare")
+    parser.add_argument("--only", nargs="+", choices=_PARTS, default=_PARTS, help="the measurements to make")
+    args, log = parser.parse_args(), progress_printer()
+    if "small" in args.only or "large" in args.only:
+        with temporary_pool("undo") as pool:
+            bench = UndoBench(pool, args.flavor, log)
+            for megabytes in sorted(args.megabytes) if "small" in args.only else ():
+                bench.small(megabytes)
+            if "large" in args.only and args.mistakes:
+                bench.large(args.rows, args.mistakes)
+    if "spare" in args.only:
+        with temporary_pool("undo") as pool:
+            spare(pool, args.flavor, args.spare_megabytes, log)
 
 
 if __name__ == "__main__":
