@@ -11,9 +11,9 @@ import re
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.changed_tables import Statement, changed_tables
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
@@ -27,6 +27,7 @@ from kingbus_node.jobs.recovery.undo.records import ProgressRecord
 from kingbus_node.jobs.recovery.undo.return_record import ReturnRecord
 
 _XA_OUTCOME: Final = re.compile(rb"XA (COMMIT|ROLLBACK) (.*)", re.DOTALL)
+_DROPS_KEY: Final = re.compile(rb"DROP\s+(FOREIGN|CONSTRAINT)\b", re.IGNORECASE)
 _QUIET_BYTES: Final = 64 << 20  # of binlogs that are read without showing progress
 
 
@@ -43,6 +44,7 @@ class LogSince:
 
     def __init__(self, mistake: Mistake, binlogs: ServedBinlogs, fold: Callable[[str], str]) -> None:
         self.undone_by = ""  # the last transaction that has undone some of it
+        self.dropped_keys: dict[TableName, str] = {}  # the tables that may have lost a foreign key, and by what
         self.returns = ReturnRecord(mistake, fold)
         self._origins, self._binlogs, self._fold = mistake.origins, binlogs, fold
         self._parts = {part.digest.encode(): part for part in mistake.parts}
@@ -132,6 +134,9 @@ class LogSince:
                 if origin.xid == found[2] and place.reaches(origin.start):
                     self._commits.setdefault(origin, found[1] == b"COMMIT")
         else:
+            if _DROPS_KEY.search(statement.data):
+                altered = (table for table, kinds in changed_tables(statement) if kinds == (ChangeKind.DDL,))
+                self.dropped_keys |= dict.fromkeys(altered, name)
             for table, alter in altered_tables(statement, self._tables, self._fold).items():
                 if alter is None:
                     self._alterations[table] = place, name
