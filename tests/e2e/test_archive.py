@@ -14,11 +14,14 @@ from pathlib import Path
 import pytest
 import yaml
 from support.kube.api import with_field
+from support.paths import ROOT
+from support.servers.archives import last_gtid
 from support.servers.documents import blocks
 from support.servers.object_store import ObjectStore
 
 from e2e import restore_pods
 from e2e.helpers import Sandbox, environment, items, kubectl
+from e2e.shop import Shop
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_operator.api.types import Json
@@ -91,16 +94,17 @@ class Plugin:
         self._login.write_text(option_file)
 
     def start(self, *words: str) -> subprocess.Popen[str]:
-        login = [f"--defaults-file={self._login}"] if words[0] == "restore" else []
+        login = [f"--defaults-file={self._login}"] if {"restore", "create", "undo"} & {*words[:2]} else []
         command, variables = [*self._command, *words, *login], {**os.environ, "TZ": "JST-9"}
-        return subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        pipe = subprocess.PIPE
+        return subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
-    def run(self, *words: str) -> tuple[Json, str]:
-        """Return the JSON result of a command that succeeds, and its standard error."""
+    def run(self, *words: str, answer: str = "", code: int = 0) -> tuple[Json, str]:
+        """Return the JSON result of a command that exits with `code`, and its standard error."""
         process = self.start(*words)
-        output, errors = process.communicate(timeout=400)
-        assert process.returncode == 0, errors
-        return json.loads(output), errors
+        output, errors = process.communicate(answer, timeout=400)
+        assert process.returncode == code, errors
+        return json.loads(output or "{}"), errors
 
     def leftovers(self) -> list[Json]:
         return items("jobs,pods,secrets", self._stage.namespace, "app.kubernetes.io/component=job")
@@ -183,3 +187,51 @@ def test_scheduled_backup_restores_server_and_archive_restores_cluster(
     stage.add_replica()
     stage.assert_converges()
     stage.wait(lambda: stage.condition("Archived").get("status") == "True", "the new cluster to store")
+
+
+@pytest.mark.usefixtures("manifest")
+def test_undo_runs_as_a_job_for_a_spare_server_and_for_purged_binlogs(stage: Sandbox, tmp_path: Path) -> None:
+    stage.set_quota(10)
+    source, shell = stage.source, Shop(stage, tmp_path).shell
+    spare = (ROOT / "deploy/restore/spare.yaml").read_text()
+    (tmp_path / "spare.yaml").write_text(spare.replace("mysql:8.4", restore_pods.MYSQL_IMAGE))
+    shell.run(blocks("docs/reference/kubernetes.md", "### Undo")[0].replace("deploy/restore/", ""))
+    source.sql("CREATE USER dba IDENTIFIED BY 'undoing'", "GRANT ALL ON *.* TO dba WITH GRANT OPTION")
+    plugin = Plugin(stage, tmp_path, "[client]\nuser=dba\npassword=undoing\n")
+    source.sql(
+        "CREATE DATABASE shop",
+        "USE shop",
+        "CREATE TABLE orders (id INT PRIMARY KEY)",
+        "CREATE TABLE items (id INT PRIMARY KEY, o INT, FOREIGN KEY (o) REFERENCES orders (id) ON DELETE CASCADE)",
+        "CREATE TABLE prices (id INT PRIMARY KEY, price INT, version INT)",
+        "INSERT INTO orders VALUES (1), (2)",
+        "INSERT INTO items VALUES (1, 1), (2, 1)",
+        "INSERT INTO prices VALUES (1, 5, 1)",
+    )
+    plugin.run("backup", "create", "--from=mysql-0.mysql", "-ojson")
+    began = now()
+    source.sql("UPDATE shop.prices SET price = 0, version = 2", "DELETE FROM shop.orders WHERE id = 1")
+    mistake, here = last_gtid(source), f"--source=127.0.0.1:{source.port}"
+    source.sql("INSERT INTO shop.items VALUES (2, 2)", "FLUSH BINARY LOGS")
+    undo = "binlogs", "undo", here, f"--save-dir={tmp_path}", "-ojson"
+
+    _, refusal = plugin.run(*undo, mistake, code=3)
+    assert (f"`kubectl kingbus binlogs undo -n {stage.namespace} " in refusal, "Job" in refusal) == (True, False), (
+        refusal
+    )
+    with_spare = *undo, mistake, "--spare=spare", f"--spare-defaults-file={tmp_path}/spare.cnf"
+    assert plugin.run(*with_spare, code=4)[0]["conflicts"] == 1
+    result, errors = plugin.run(*with_spare, "--skip-conflicts", answer="y\n")
+    assert errors.index("shop.items") < errors.index("Undo these changes?")
+    assert list(source.sql("SELECT * FROM shop.items ORDER BY id")) == [(1, 1), (2, 2)]
+    (saved,) = tmp_path.glob("undo-conflicts-*")
+    assert (result["saved_to"], json.loads(saved.read_text())["before"]) == (str(saved), {"id": 2, "o": 1})
+
+    plugin.run("binlogs", "purge", "--yes", "--to", source.binary_logs()[-1], "-ojson")
+    stage.wait(lambda: len(plugin.run("binlogs", "list", "-ojson")[0]) == 1, "the purge")
+    search = "--table=shop.prices", "--type=update", f"--time={began}"
+    assert len(plugin.run("binlogs", "search", "--from-archive", *search, "-ojson")[0]) == 1
+    assert "nothing was changed" in plugin.run(*undo, *search, "--column=price", answer="n\n", code=1)[1]
+    assert plugin.run(*undo, *search, "--column=price", "--yes")[0]["rows"] == 1
+    assert list(source.sql("SELECT * FROM shop.prices")) == [(1, 5, 2)]
+    assert not plugin.leftovers()
