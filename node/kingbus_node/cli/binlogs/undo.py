@@ -37,7 +37,7 @@ from kingbus_node.cli.times import is_relative
 from kingbus_node.cli.typed import typed_arguments
 
 if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.undo.run import UndoResult
+    from kingbus_node.jobs.recovery.undo.request import UndoResult
 
 _EXIT_REFUSED: Final = 3
 _EXIT_CONFLICTS: Final = 4
@@ -119,7 +119,7 @@ def undo(
         from kingbus_node.jobs.recovery.undo.choice import Choice
         from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
         from kingbus_node.jobs.recovery.undo.matches import UndoSearch
-        from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest
+        from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest
     choice = Choice(frozenset(map(ChangeKind, kinds)), criteria.columns, [ColumnPattern.parse(name) for name in kept])
     search = None
     if when is not None:

@@ -107,9 +107,7 @@ class Choice:
         if not self.columns and len(self.kinds_in(part.origin)) < len(ChangeKind):
             reason = "has changes of several types, which a spare server cannot tell apart. Leave out --type"
             raise transaction.cannot_undo(Obstacle.STATEMENT, reason)
-        replaces = all(transaction.counts[part.table, kind] for kind in (ChangeKind.INSERT, ChangeKind.DELETE))
-        only_replaces = {(ChangeKind.INSERT,), (ChangeKind.DELETE,)}
-        if has_column and replaces and transaction.kinds != only_replaces:
+        if has_column and part.may_split_updates:
             raise transaction.cannot_undo(
                 Obstacle.STATEMENT,
                 f"may have updated rows of {part.table} that a spare server shows as deleted and inserted, because "

@@ -18,7 +18,8 @@ from kingbus_node.dbserver.errors import Disconnected
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
-from kingbus_node.jobs.recovery.undo.run import ConflictsError, UndoRequest, UndoResult, UndoRun
+from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest, UndoResult
+from kingbus_node.jobs.recovery.undo.run import UndoRun
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.gtid_text import normalize_gtids
 
