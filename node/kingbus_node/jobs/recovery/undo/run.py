@@ -33,9 +33,7 @@ from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.planner import Planner
 from kingbus_node.jobs.recovery.undo.report import report_conflicts
-from kingbus_node.jobs.recovery.undo.request import ConflictsError as ConflictsError
-from kingbus_node.jobs.recovery.undo.request import UndoRequest as UndoRequest
-from kingbus_node.jobs.recovery.undo.request import UndoResult as UndoResult
+from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest, UndoResult
 from kingbus_node.jobs.recovery.undo.returning import Returning
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
@@ -119,7 +117,7 @@ class UndoRun:
             result.saved_to = file.path
         if not self._request.accept_cascades:  # with a spare server, only the children may be left to undo
             parts = [part for part in mistake.parts if part.left or self._request.spare is not None]
-            check_former_keys(session, mistake, parts, {})
+            check_former_keys(session, mistake, parts, since.dropped_keys)
         returning = Returning(session, mistake, since.returns.pending, choice)
         left = sum(part.left for part in mistake.parts)
         if not left and not returning.tables:
