@@ -42,6 +42,7 @@ LOGGING = {
 ORM_COLUMNS = ("version", "updated_at")
 WRONG_COLUMNS = ("price", "weight", "x", "y")
 KEY_SHIFT = 10_000
+TRIGGERED = "items"
 PLAIN = "products"
 """The table without triggers and foreign keys."""
 RETYPING = ("MODIFY name VARCHAR(300)", "MODIFY price BIGINT", "MODIFY state ENUM('new', 'paid', 'sent')")
@@ -74,7 +75,7 @@ _PARENTS = {
     "parcels": ("orders", "CASCADE"),
     "notes": ("customers", "SET NULL"),
 }
-_LEAVES = (PLAIN, "items", "parcels", "notes")
+_LEAVES = (PLAIN, TRIGGERED, "parcels", "notes")
 _TABLES = ("customers", "orders", *_LEAVES)
 _TRIGGERS = (
     "marked BEFORE INSERT ON items FOR EACH ROW SET NEW.name = CONCAT(NEW.name, '!')",

@@ -39,6 +39,7 @@ from stress.undo_application import (
     ORM_COLUMNS,
     PLAIN,
     RETYPING,
+    TRIGGERED,
     WRONG_COLUMNS,
     Accident,
     Application,
@@ -167,14 +168,18 @@ class Twins:
         start = _next_second() if scenario.by_search else ""
         # A search tells right updates from wrong ones only by their columns, which only whole rows show.
         has_updates = not scenario.by_search or (scenario.accident is Accident.RELEASE and scenario.logging == "row")
+        by_type = scenario.table != TRIGGERED  # --type would leave the rows that its triggers have inserted
         for _ in range(scenario.transactions):
             app.make_mistake(scenario.accident, scenario.table)
             gtids.append(last_gtid(self._source))
-            (app.work if has_updates else app.add_rows)()
+            if has_updates:
+                app.work()
+            elif by_type:
+                app.add_rows()
         if not scenario.by_search:
             return self._dice.sample(gtids, len(gtids))
-        kind = _SEARCHED_TYPES[scenario.accident]
-        return [f"--table={app.name}.*", f"--time={start}", f"--until={_next_second()}", f"--type={kind}"]
+        types = [f"--type={_SEARCHED_TYPES[scenario.accident]}"] if by_type else []
+        return [f"--table={app.name}.*", f"--time={start}", f"--until={_next_second()}", *types]
 
     def _column_options(self, scenario: Scenario) -> list[str]:
         prefix = self._dice.choice(["", f"{self._app.name}.{scenario.table}."])

@@ -11,9 +11,9 @@ import itertools
 import json
 import random
 import signal
-import subprocess
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import chdir
 from typing import NamedTuple
 
 from support.random_data.dice import ZONES, Dice, install_named_zone
@@ -22,6 +22,7 @@ from support.random_data.session import RawSession
 from support.servers.archives import last_gtid
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report, progress_printer, temporary_pool
+from unit.cli.runner import kingbus
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, undo_arguments
@@ -34,7 +35,6 @@ from stress.undo_twins import Twins
 from stress.undo_workload import DATABASE, WITH_TRIGGERS, Table, Workload, missing
 
 _REFUSED, _CONFLICTS = 3, 4
-_COMMAND_SECONDS = 240
 _OWNER = "owner"
 """An account that may not run BINLOG statements, like that of a managed source."""
 _REFUSALS = {
@@ -119,7 +119,7 @@ class Undos:
                 for reason in _REFUSALS if refusals else ():
                     self._check_refusal(reason)
                 self._check_replica()
-            except AssertionError as error:
+            except Exception as error:
                 (self._dba.directory / "statements.log").write_text(";\n".join(self._workload.statements))
                 error.add_note(f"seed {seed}; statements.log has its SQL\n{self._transcript}")
                 raise
@@ -194,7 +194,8 @@ class Undos:
         gtids.append(last_gtid(source))
         result = json.loads(self._run_without_effect([*gtids, "--yes", "--skip-conflicts", "-o", "json"], _REFUSED))
         assert result["reason"] == reason
-        assert f"--table {DATABASE}.refused" in self._transcript
+        assert f"{DATABASE}.refused" in self._transcript
+        assert "--spare HOST:PORT" in self._transcript
         if reason == "cascade":
             self._run([*gtids, "--yes", "--accept-cascades"], 0)
             _assert_equal(before, workload.read(), "the source")
@@ -218,14 +219,13 @@ class Undos:
         """Run an undo, and return its standard output."""
         node, gtids = self._node, executed_gtids(self._source)
         wait_until(lambda: node.executed_gtids() == gtids, 90, "the node to have all", found=node.executed_gtids)
-        process = self._dba.start(undo_arguments(node, *arguments), subprocess.PIPE, subprocess.PIPE)
-        try:
-            output, errors = process.communicate(timeout=_COMMAND_SECONDS)
-        finally:
-            process.kill()
-        self._transcript = f"$ kingbus binlogs undo {' '.join(arguments)}\n{errors[-8000:]}"
-        assert process.returncode == exit_code, f"exit code {process.returncode}, expected {exit_code}"
-        return output
+        with chdir(self._dba.directory):
+            result = kingbus(*undo_arguments(node, *arguments))
+        self._transcript = f"$ kingbus binlogs undo {' '.join(arguments)}\n{result.stderr[-8000:]}"
+        if not isinstance(result.exception, SystemExit | None):
+            raise result.exception
+        assert result.exit_code == exit_code, f"exit code {result.exit_code}, expected {exit_code}"
+        return result.stdout
 
 
 def _assert_equal(expected: Tables, found: Tables, server: str) -> None:
