@@ -36,7 +36,7 @@ def decode(kind: Any, value: Any, *, new_names: bool = False) -> Any:  # noqa: A
                 return inner(option, value)
             except TypeError:
                 continue
-    elif origin in (Sequence, list) and isinstance(value, list):
+    elif (origin in (Sequence, list) or (origin is tuple and args[1:] == (...,))) and isinstance(value, list):
         return (list if origin is list else tuple)(inner(args[0], item) for item in value)
     elif origin is Mapping and isinstance(value, dict):
         return {key: inner(args[1], item) for key, item in value.items()}

@@ -179,7 +179,7 @@ def test_partial_images_continue_after_interruptions(site):
     site.assert_equals_twin()
 
 
-@releases("mariadb-10.11")
+@releases()
 def test_statement_through_a_view_restores_the_whole_server_and_reports_conflicts(site):
     site.begin(ITEMS.format("t"), "CREATE VIEW v AS SELECT * FROM t")
     names = site.mistake(STATEMENT + "UPDATE v SET price = 0")
@@ -227,15 +227,17 @@ def test_old_definition_settles_migrations_that_the_binlog_leaves_open(site):
         site.with_spare(*names)
 
 
-@releases()
+@releases("mariadb-10.11")
 def test_cascade_into_a_table_that_the_mistake_then_drops(site):
     site.begin(FAMILY)
     names = site.mistake("SET binlog_format = ROW; DELETE FROM c WHERE id = 1; DROP TABLE g")
     site.with_spare(*names)
+    assert "nothing is restored" in site.with_spare(*names)["stderr"]
     site.assert_equals_twin()
     names = site.mistake("SET binlog_format = ROW; DELETE FROM p WHERE id = 3")
-    assert "Restore" not in site.with_spare(*names, "--table=d.p")["stderr"]
-    site.with_spare(*names, "--table=d.c")
+    assert site.with_spare(*names, "--table=d.p", code=3)["reason"] == "cascade"
+    site.with_spare(*names, "--table=d.p", "--accept-cascades")
+    assert "have also changed d.p" in site.with_spare(*names, "--table=d.c")["stderr"]
     site.assert_equals_twin()
 
 

@@ -126,6 +126,8 @@ class UndoRun:
         _check_numbering(mistake, since)
         migrations = since.hand_over()
         since.check()
+        if others := list_some(sorted(map(str, mistake.other_tables))):
+            session.observer.note(f"The transactions have also changed {others}, which --table leaves out.")
         if returning.staged or not left:  # rows are checked against their table, so the question comes first
             self._describe(mistake, returning)
             self._confirm(since)

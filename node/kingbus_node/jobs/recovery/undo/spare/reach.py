@@ -53,6 +53,10 @@ class Reach:
             left.difference_update(ordered)
         return ordered
 
+    def left_out(self) -> list[TableName]:
+        """Return the tables that the transactions reach, and that are not wanted."""
+        return sorted({name for names in self._tables.values() for name in names if not self._wants(name)})
+
     def note_definer(self, statement: Statement) -> Statement:
         if definer := trigger_definer(statement):
             self.definers.add(definer)

@@ -98,7 +98,10 @@ class Rehearsal:
 
             loaded = () if plan.tables is None else (*self._all_tables(), *plan.tables.added)
             with standing_in(spare, self._reach.definers if loaded else (), {str(name.database) for name in loaded}):
-                return into.run(plan, self._serve, self._listen, self._directory, at_target)
+                notes = into.run(plan, self._serve, self._listen, self._directory, at_target)
+        if others := list_some(list(map(str, self._reach.left_out()))):
+            notes.append(f"The transactions may also have changed {others}, which --table leaves out.")
+        return notes
 
     def _open(self, origin: Origin, *, before: bool) -> closing[Restore]:
         if origin.has_gtid:

@@ -17,6 +17,7 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.errors import Refused
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.context import JobContext
@@ -30,7 +31,7 @@ from kingbus_node.jobs.recovery.undo.request import UndoRequest
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes
 from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
-from kingbus_node.jobs.recovery.undo.spare.need import find_incomplete
+from kingbus_node.jobs.recovery.undo.spare.need import check_children, find_incomplete
 from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes
 from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, SpareRecord
 from kingbus_node.jobs.recovery.undo.spare.rehearsal import NothingToCompareError, Rehearsal, check_kind
@@ -54,6 +55,8 @@ def complete_from_spare(
     if not incomplete:
         return
     _check_transactions(source, incomplete)
+    for origin in incomplete if request.tables and not request.accept_cascades else ():
+        check_children(source, mistake, origin)
     if not str(request.choice):  # which may leave out any table
         _check_tables(source, log, incomplete)
     if context.dry_run:
@@ -121,7 +124,13 @@ def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[Or
 
 def _log_in(logins: list[Login], address: Address, observer: Observer) -> DbaSession:
     with first_login():
-        return log_in(logins, address, observer, "--spare-defaults-file", Job.FILL | Job.READ_BINLOG)
+        try:
+            return log_in(logins, address, observer, "--spare-defaults-file", Job.FILL | Job.READ_BINLOG)
+        except OperationError as error:
+            if not isinstance(error.__cause__, Refused):
+                raise
+            advice = "Give --spare-defaults-file the login of an administrator of the spare server"
+            raise OperationError(f"{error.__cause__}. {advice}", Reason.LOGIN) from error
 
 
 def _check_binlog(spare: DbaSession) -> None:
@@ -166,6 +175,8 @@ def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, 
             for run in ordered_changes(one, old, new, spare.tick):
                 if one.transaction in named and mistake.matches(one.table):
                     mistake.add_difference(named[one.transaction], run, one.columns)
+                elif one.transaction in named:
+                    mistake.other_tables.add(one.table)
     stored = (table for table in record.lost if table.transaction in named and mistake.matches(table.name))
     mistake.lost += (table.lost_by(named[table.transaction]) for table in stored)
 
