@@ -134,7 +134,7 @@ def test_difference_has_exact_values_and_an_order_that_unique_keys_allow(site):
     assert site.run(bits.format("d")) == site.run(bits.format("twin"))
 
 
-@releases("mysql-8.4")
+@releases()
 def test_cascades_return_also_after_accept_cascades(site):
     site.begin(FAMILY, TREE)
     names = site.mistake(
@@ -154,7 +154,7 @@ def test_cascades_return_also_after_accept_cascades(site):
         site.undo(*names, "--accept-cascades")
 
 
-@releases("mysql-8.4")
+@releases()
 def test_partial_images_continue_after_interruptions(site):
     site.begin(
         FAMILY,
@@ -210,7 +210,7 @@ def test_unfit_spares_and_unrepeatable_statements_are_refused(site):
     assert site.with_spare(*names, code=3, server=silent)["reason"] == "table_changed"
 
 
-@releases("mariadb-10.11")
+@releases()
 def test_old_definition_settles_migrations_that_the_binlog_leaves_open(site):
     site.begin(
         "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT, n INT, e ENUM('x', 'ü'), s CHAR(3) CHARSET utf8)",
@@ -303,7 +303,7 @@ def test_source_without_gtids(pool):
     site.assert_equals_twin()
 
 
-@releases("mariadb-10.11")
+@releases()
 def test_search_and_columns_choose_from_a_difference_and_leave_the_returned_table(site):
     site.begin(ITEMS.format("t"), TRIGGER, ITEMS.format("u"), "ALTER TABLE u ADD n INT")
     since = f"--time=@{now(site)}"
