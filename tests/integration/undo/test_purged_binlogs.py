@@ -112,3 +112,16 @@ def test_archived_ddl_and_missing_objects_refuse_the_undo(site, tmp_path):
             (tmp_path / path.relative_to(site.directory)).unlink(missing_ok=True)
         with site.unchanged():
             assert problem in site.undo(*names, f"--config={tmp_path}/copy.yaml", code=3)["stderr"]
+
+
+@pytest.mark.long
+def test_spare_server_takes_a_purged_statement_back(site, pool, monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(site.source.binaries.binlog.parent), prepend=":")
+    (tmp_path / "my.cnf").write_text("[client]\nuser=root\n")
+    source = f"--from=127.0.0.1:{site.source.port}", f"--defaults-file={tmp_path}/my.cnf"
+    backup = kingbus("backup", "create", *source, site.config)
+    assert backup.exit_code == 0, backup.output
+    before, names = site.rows(), site.mistake("SET binlog_format = STATEMENT; UPDATE t SET n = 0")
+    site.purge()
+    site.undo(*names, f"--spare=127.0.0.1:{pool.server(site.release).port}", site.config)
+    assert site.rows() == before
