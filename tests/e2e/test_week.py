@@ -116,7 +116,7 @@ def test_tutorial_week(week: Week) -> None:
         back_up(week)
         add_cdc_user(week)
         undo_delete(week)
-        restore_table(week)
+        undo_drop(week)
         change_passwords(week)
         lose_replica_volume(week)
         lose_source_volume(week)
@@ -184,10 +184,10 @@ def undo_delete(week: Week) -> None:
     assert week.sql(week.source(), "CHECKSUM TABLE shop.orders") in week.shop_before_mistakes
 
 
-def restore_table(week: Week) -> None:
-    week.follow("## Restore a table")
+def undo_drop(week: Week) -> None:
+    week.follow("## Undo a DROP")
     wait_until_empty(week, "mysql-2")
-    week.follow("## Restore a table", 1)
+    week.follow("## Undo a DROP", 1)
     week.assert_both_servers_have_all()
 
 
