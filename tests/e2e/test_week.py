@@ -53,6 +53,7 @@ class Week(Shop):
         }
         self.typed: list[str] = []
         self.application = Application(stage, "ledger")
+        self.application.ledger.pause = 0.25  # three servers replay all that it has written since the backup
         self.shop_before_mistakes = ""
 
     def follow(self, heading: str, index: int = 0, *, is_refused: bool = False) -> str:
