@@ -132,6 +132,7 @@ def test_conflict_leaves_no_staging_table_and_a_cascade_reaches_one(site):
     before = site.state()
     (row,) = site.undo(*names, code=4)["conflict_rows"]
     assert (row["table"], row["kind"]) == ("d.c", "parent_gone")
+    assert row["detail"].endswith(" of d.c")
     assert site.state() == before
     with after_ddl("CREATE DEFINER", lambda _: site.run("DELETE FROM t WHERE id = 3")):
         site.undo(*names, "--skip-conflicts")
@@ -144,13 +145,14 @@ def test_conflict_leaves_no_staging_table_and_a_cascade_reaches_one(site):
     ids=["truncate", "drop"],
 )
 def test_reused_key_is_a_conflict_and_no_lost_key_is_handed_out(site, mistake, later):
-    site.run(FILLED)
-    names = site.mistake(mistake)
+    site.run(f"{FILLED}; {CHILD}")
+    names = site.mistake(f"SET foreign_key_checks = 0; {mistake}")
     site.run(f"{later}; INSERT INTO t (n) VALUES (10)")
     with site.unchanged():
         assert [row["key"] for row in site.undo(*names, code=4)["conflict_rows"]] == [{"id": 1}]
     with after_ddl("ALTER", lambda _: site.run("INSERT INTO t (n) VALUES (20)")):
         result = site.undo(*names, "--skip-conflicts")
+    assert "the old rows of d.c refer to that new row" in result["stderr"]
     assert '"before": {"id": 1, "n": 1' in Path(result["saved_to"]).read_text()
     assert list(site.run("SELECT id, n FROM t")) == [(1, 10), (2, 2), (3, 3), (5, 20)]
     with site.unchanged():

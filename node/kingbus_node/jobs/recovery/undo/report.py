@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.foreign_keys import read_foreign_keys
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.recovery.undo.conflicts import (
     ConflictFile,
@@ -16,8 +17,10 @@ from kingbus_node.jobs.recovery.undo.conflicts import (
     count_by_column,
     skipped_changes,
 )
+from kingbus_node.jobs.recovery.undo.ledger import ConflictKind
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoResult
+from kingbus_node.util.listing import list_some
 
 _LISTED: Final = 100  # conflicts
 
@@ -43,7 +46,8 @@ def report_conflicts(
         names = {str(staging): str(name) for name, staging in staged.items()}
         for change in skipped_changes(plan.batches(), plan.ledger, plan.tables):
             session.tick()
-            yield change._replace(table=names.get(change.table, change.table))
+            name = names.get(change.table, change.table)
+            yield change._replace(table=name, detail=change.detail.replace(change.table, name))
 
     def save() -> None:
         file.save(changes())
@@ -61,6 +65,8 @@ def report_conflicts(
     result.conflict_columns = count_by_column(plan.ledger)
     if counts := ", ".join(f"{name} in {count:,}" for name, count in result.conflict_columns.items()):
         session.observer.note(f"Changed again, by column: {counts}")
+    for line in _describe_reused_keys(session, plan, result.conflict_rows):
+        session.observer.note(line)
     if skips or result.conflicts > _LISTED:
         session.perform(save, lambda: None)
     if not skips:
@@ -73,6 +79,18 @@ def report_conflicts(
                 "Take the later changes of those rows back, or leave the table out with --table"
             )
         raise ConflictsError(f"{rows} with later work, so {done}.{saved} {remedy}")
+
+
+def _describe_reused_keys(session: DbaSession, plan: UndoPlan, conflicts: Sequence[SkippedChange]) -> Iterator[str]:
+    """Warn that a new row inherits the children of the lost row whose key it has. Only the user knows if it should."""
+    names = {conflict.table for conflict in conflicts if conflict.kind is ConflictKind.KEY_EXISTS}
+    for parent in (table for table in plan.tables if str(table) in names):
+        keys = read_foreign_keys(session, [parent], may_list=session.grants.has("PROCESS"))
+        if children := sorted({str(key.child) for key in keys if key.parent == parent}):
+            yield (
+                f"Warning: where a new row of {parent} has the key of a lost one, the old rows of "
+                f"{list_some(children)} refer to that new row. Check them."
+            )
 
 
 def _unpaired_table(plan: UndoPlan) -> TableName | None:

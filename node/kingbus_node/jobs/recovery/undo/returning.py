@@ -124,7 +124,10 @@ class Returning:
                 yield f"{name} was created again. It gets the old rows, and keeps its new definition."
                 present = self._present_triggers(lost)
                 if missing := [trigger.name for trigger in triggers if present.get(trigger.name) != name.table]:
-                    yield f"Warning: it lacks the old table's triggers {', '.join(missing)}."
+                    yield (
+                        f"Warning: it lacks the old table's triggers {', '.join(missing)}. To get the old table back "
+                        "whole, rename the new one first. `kingbus restore --table` also has the triggers."
+                    )
             elif lost.removal.drops_partitions:
                 yield f"The dropped partitions of {name} do not return: their rows go to those that it has now."
         if self.staged and self._session.observer.dry_run:

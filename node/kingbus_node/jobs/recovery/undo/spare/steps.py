@@ -77,7 +77,7 @@ def complete_from_spare(
                 mistake.drop_events(origin, ())
             return
         for note in record.notes:
-            context.observer.note(note)
+            context.observer.note(f"From the restore: {note}")
         try:
             _read_differences(spare, record, mistake, incomplete)
         except BinlogError as error:
