@@ -132,7 +132,9 @@ def test_interrupted_column_is_not_undone_twice_after_a_migration(site):
 def test_types_are_undone_one_after_the_other(site):
     site.run(TABLE)
     names = site.mistake(f"BEGIN; {BOTH}; DELETE FROM t WHERE id = 3; INSERT INTO t VALUES (4, 4, 4); COMMIT")
-    assert site.undo(*names, "--type=delete")["rows"] == 1
+    first = site.undo(*names, "--type=delete")
+    assert first["rows"] == 1
+    assert "which --type leaves out:\n  d.t: 3 updated, 1 inserted\n" in first["stderr"]
     assert site.undo(*names, "--type=delete", "--type=update")["rows"] == 3
     assert site.undo(*names)["rows"] == 1
     assert values(site) == [(1, 1, 1), (2, 2, 2), (3, 3, 3)]

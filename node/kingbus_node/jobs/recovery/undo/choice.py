@@ -25,6 +25,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
+from kingbus_node.jobs.recovery.inversion.transactions import describe_counts
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, Piece
 from kingbus_node.jobs.recovery.undo.records import DELETES, INSERTS, WHOLE, column_scope
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
@@ -129,7 +130,7 @@ class Choice:
             chosen.fill(tick)
             yield chosen, chosen.undone_before
 
-    def describe(self, tables: Mapping[TableName, UndoTable]) -> Iterator[str]:
+    def describe(self, mistake: Mistake, tables: Mapping[TableName, UndoTable]) -> Iterator[str]:
         """Yield the plan's lines about what is chosen."""
 
         def names(*, kept: bool) -> str:
@@ -144,6 +145,13 @@ class Choice:
             return
         if self.kinds:
             yield f"Only changes of the type {' or '.join(sorted(self.kinds))} are undone."
+            others: Counter[tuple[TableName, ChangeKind]] = Counter()
+            for origin in mistake.origins:
+                kinds, counts = self.kinds_in(origin), origin.transaction.counts
+                others.update({(table, kind): rows for (table, kind), rows in counts.items() if kind not in kinds})
+            if others:
+                yield "The same transactions, or their triggers, also made these changes, which --type leaves out:"
+                yield from (f"  {line}" for line in describe_counts(others))
         if kept := names(kept=True):
             yield f"Kept, and not compared: {kept}. An inserted row is still deleted, and a deleted one returns whole."
 

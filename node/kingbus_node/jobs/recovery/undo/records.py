@@ -18,7 +18,8 @@ WHOLE: Final = -1  # all bits
 
 _WORD: Final = 28  # bits, so that a name has at most 64 characters
 _RECORD: Final = re.compile(
-    rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_(?:(\d{1,19})|([0-9a-f]{1,16})_([0-9a-f]{1,2})_([0-9a-f]{1,7}))[`\"]?"
+    rb"SAVEPOINT [`\"]?kingbus_undo_([0-9a-f]{24})_"
+    rb"(?:(\d{1,19})|([0-9a-f]{1,16})_([0-9a-f]{1,2})_([0-9a-f]{1,7}))[`\"]?"
 )
 
 

@@ -168,7 +168,7 @@ class UndoRun:
                 session.observer.note(
                     "Kingbus applies these changes as row events, which run no triggers. This SQL would run them."
                 )
-            for line in [*choice.describe(plan.tables), *migrated.notes]:
+            for line in [*choice.describe(mistake, plan.tables), *migrated.notes]:
                 session.observer.note(line)
             plan.check()
             try:
