@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
@@ -100,7 +101,9 @@ def test_dropped_tables_return_whole_after_a_kill_at_each_step(site):
     before = site.state()
     names = site.mistake("SET foreign_key_checks = 0; DROP TABLE IF EXISTS `ö x`, t, unused, parts, absent")
     with site.unchanged():
-        assert "RENAME" in site.undo(*names, "--dry-run")["stderr"]
+        plan = site.undo(*names, "--dry-run")["stderr"]
+        assert "RENAME" in plan
+        assert re.findall(r"the restore has no (.*) before", plan) == ["d.absent"]
         assert "add --yes" in site.command(*names).output
     for step in ("CREATE TABLE", "CREATE DEFINER", "RENAME"):
         assert [name for (name,) in site.run("SHOW TABLES") if not name.startswith("_")] == ["c"]

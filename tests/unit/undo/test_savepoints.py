@@ -23,6 +23,10 @@ def test_savepoint_keeps_its_name():
     assert names(17) == [f"{PREFIX}_17"]
 
 
+def test_savepoint_of_a_difference_keeps_its_name():
+    assert names(17, columns=()) == [f"{PREFIX}_1000000000000000017"]
+
+
 def test_savepoints_of_chosen_columns_keep_their_names():
     assert names(17, scope=DELETES | column_scope(1) | column_scope(60)) == [f"{PREFIX}_11_0_a", f"{PREFIX}_11_2_40"]
 

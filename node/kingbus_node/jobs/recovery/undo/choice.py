@@ -164,7 +164,7 @@ class _Columns(NamedTuple):
 
 
 class ChosenChanges(Mistake):
-    """What is left of the chosen changes of a mistake. A piece keeps its `row`, and has a new step."""
+    """The chosen changes of a mistake that have yet to be undone. A piece keeps its `row`, and has a new step."""
 
     def __init__(self, whole: Mistake, choice: Choice, tables: Mapping[TableName, UndoTable]) -> None:
         """Also tell the tables which columns are kept."""

@@ -179,6 +179,11 @@ def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, 
                     mistake.other_tables.add(one.table)
     stored = (table for table in record.lost if table.transaction in named and mistake.matches(table.name))
     mistake.lost += (table.lost_by(named[table.transaction]) for table in stored)
+    found = {(lost.origin, str(lost.name).lower()) for lost in mistake.lost}
+    for origin in (origin for origin in origins if origin.transaction.removal):
+        for name in origin.transaction.tables:  # named with IF EXISTS, or created outside the binlog
+            if None not in name and (origin, str(name).lower()) not in found:
+                spare.observer.note(f"Warning: the restore has no {name} before {origin.name}, so it does not return.")
 
 
 @contextmanager
