@@ -20,7 +20,7 @@ from kingbus_node.demo.waiting import wait_until
 
 SERVER = f"https://{CONTROL_PLANE}:6443"
 STORAGE_CLASS = "directories"
-VOLUMES = 120
+VOLUMES = 300
 """The number of directories that become volumes. Each is used once; a full run needs fewer than half."""
 
 _DNS = "10.96.0.10"
