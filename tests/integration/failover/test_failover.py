@@ -37,6 +37,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from kingbus_node.jobs.cluster_files.setup.haproxy import configuration
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import polling
 
 UNGUARDED = Path(__file__).parent / "unguarded"
 FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-off", "leader-paused-meanwhile")
@@ -237,14 +238,18 @@ def stale_leader_makes_writable(
         lambda: others[0].http_status(f"/v1/source/primary/{stage.name(second)}") == 200, 60, "the next one to do it"
     )
     wait_until(lambda: try_promote(stage, others[0], third), 60, "the third to take over", interval=0.2)
-    wait_until(lambda: second.value("SELECT @@super_read_only") == 1, 60, "the second to be closed")
-    opened = threading.Event()
-    watching = threading.Thread(target=lambda: watch(second, opened), daemon=True)
-    watching.start()
-    leader.resume()
-    watching.join()
+    # The new leader may still fence the server to rejoin it, which kills the sessions of all other accounts.
+    with closing(second.connect(user=ADMIN_USER, password=ADMIN_PASSWORD)) as connection, connection.cursor() as cursor:
+
+        def is_writable() -> bool:
+            cursor.execute("SELECT @@super_read_only")
+            return cursor.fetchall()[0][0] == 0
+
+        wait_until(lambda: not is_writable(), 60, "the second to be closed")
+        leader.resume()
+        was_writable = any(is_writable() for _ in polling(4, 0))
     promoting.join(60)
-    return opened.is_set()
+    return was_writable
 
 
 def try_promote(stage: FailoverEnv, node: object, server: Server) -> bool:
@@ -269,16 +274,6 @@ def promote_until(condition: Callable[[], bool], stage: FailoverEnv, node: objec
         return False
 
     wait_until(has_got_there, 90, what, interval=0.1)
-
-
-def watch(server: Server, opened: threading.Event) -> None:
-    """Poll a server for a few seconds, and set `opened` if it is ever writable."""
-    ends = time.monotonic() + 4
-    with closing(server.connect()) as connection, connection.cursor() as cursor:
-        while time.monotonic() < ends:
-            cursor.execute("SELECT @@super_read_only")
-            if cursor.fetchall()[0][0] == 0:
-                opened.set()
 
 
 @pytest.mark.parametrize("guard", ["begins closed", "closed before SIGTERM", "together", "nobody else may read"])
