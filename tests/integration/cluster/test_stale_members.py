@@ -121,6 +121,8 @@ def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Pat
     copy = image(restored, tmp_path)
     leader = lab.leader()
     (third,) = [node for node in nodes if node not in (restored, leader)]
+    # Equal logs do not show that the restarted node has a link again, without which the leader would step down.
+    wait_until(lambda: restored.cluster.leader == leader.name, TIMEOUT, "it to hear from the leader", interval=0.005)
     lab.settle()
     lab.network.partition([leader.address], [third.address])
     index = leader.cluster.leader_term().propose([note("ACKNOWLEDGED")])
