@@ -251,6 +251,25 @@ def test_listener_recovers_when_threads_cannot_start(
     assert_echoes(client, server)
 
 
+def test_transport_closes_while_it_accepts_a_connection(begin, monkeypatch):
+    server = begin()
+    start, accepted, closed = threading.Thread.start, threading.Event(), threading.Event()
+
+    def slow(thread):
+        if thread.name.startswith("raft-greet"):
+            accepted.set()
+            closed.wait(1)  # passes if `close` rightly waits for the start
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", slow)
+    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 0.1)  # for which `close` waits for the accepting thread
+    with socket.create_connection(("127.0.0.1", server.port), 60) as connection:
+        assert accepted.wait(60)
+        server.close()
+        closed.set()
+        assert connection.recv(1) == b""
+
+
 @pytest.mark.parametrize("addresses", [1, 16])
 def test_idle_handshakes_do_not_lock_out_peers(
     addresses: int, begin: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch

@@ -418,17 +418,14 @@ class Transport:
             attempt.add(connection)
             name = f"raft-greet-{origin[0]}"
             thread = threading.Thread(target=self._greet, args=(attempt, connection, origin[0]), name=name, daemon=True)
-            with self._changed:
-                self._evict_handshake()
-                self._handshakes[attempt] = origin[0]
-                self._threads.add(thread)
             try:
-                thread.start()
+                with self._changed:  # `close` can join only a thread that has started
+                    self._evict_handshake()
+                    thread.start()
+                    self._handshakes[attempt] = origin[0]
+                    self._threads.add(thread)
             except RuntimeError as error:  # the thread limit is temporary
                 self._warnings.warn("closed a connection from %s: %s", origin[0], error)
-                with self._changed:
-                    self._threads.discard(thread)
-                    self._handshakes.pop(attempt, None)
                 connection.close()
 
     def _evict_handshake(self) -> None:

@@ -54,8 +54,9 @@ class LoadConnections:
     def add(self, connection: ServerConnection) -> None:
         """Take over a connection."""
         # A daemon, because a statement may never return from a server that has vanished.
-        self._threads.append(threading.Thread(target=self._serve, args=(connection,), name="load", daemon=True))
-        self._threads[-1].start()
+        thread = threading.Thread(target=self._serve, args=(connection,), name="load", daemon=True)
+        thread.start()
+        self._threads.append(thread)
 
     def submit(self, job: TableJob) -> None:
         def has_room() -> bool:
