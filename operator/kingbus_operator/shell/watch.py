@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from typing import Any
 
 import kopf
 from kubernetes.aio.client import Configuration
@@ -36,6 +37,24 @@ class _Connection(kopf.ConnectionInfo):
         context = super().as_ssl_context()
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         return context
+
+
+class _OtherTasks(Collection[asyncio.Task[Any]]):
+    """The tasks that are not kopf's, whenever they have started.
+
+    When kopf stops, it cancels every task that it was not told to ignore. That would end the reconciliations, and the
+    requests that renew or release the Lease.
+    """
+
+    def __contains__(self, task: object) -> bool:
+        frame = getattr(task.get_coro(), "cr_frame", None) if isinstance(task, asyncio.Task) else None
+        return frame is None or not frame.f_globals["__name__"].startswith("kopf.")
+
+    def __iter__(self) -> Iterator[asyncio.Task[Any]]:
+        return (task for task in asyncio.all_tasks() if task in self)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
 
 
 def registry_for(queue: Queue, configuration: Configuration) -> kopf.OperatorRegistry:
@@ -88,7 +107,6 @@ async def watch(
     # Otherwise kopf treats a failure as a shutdown, and kills the process ten minutes later.
     settings.process.ultimate_exiting_timeout = None
     while not stop.is_set():
-        others = asyncio.all_tasks()
         try:
             # This is kopf.operator() in two halves. The first installs signal handlers that kopf never removes, so
             # signals would be lost after it fails. Ours are restored before any task runs.
@@ -102,7 +120,7 @@ async def watch(
                 stop_flag=stop,
             )
             stop_on_signals(stop)
-            await kopf.run_tasks(tasks, ignored=others)
+            await kopf.run_tasks(tasks, ignored=_OtherTasks())
         except Exception as error:  # noqa: BLE001 - restart the watches after any failure
             log.warning("the watches stopped (%s: %s); retrying in %.0f s", type(error).__name__, error, _RETRY_SECONDS)
         with suppress(TimeoutError):
