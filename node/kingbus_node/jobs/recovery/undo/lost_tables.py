@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -20,6 +21,8 @@ from kingbus_node.dbserver.facts.tables import TableDefinition, read_table
 from kingbus_node.jobs.recovery.inversion.removals import Removal
 from kingbus_node.jobs.recovery.undo.origin import Origin
 from kingbus_node.util.sql_syntax import unquote
+
+STAGING_SUFFIX: Final = re.compile(r"_\d{14}_del\b")
 
 _KEPT_CHARACTERS: Final = 44  # of a table's name, so that its staging table's has at most 64
 

@@ -1,17 +1,15 @@
 """Find the transactions to undo with a search, and leave out those of undos.
 
 A range with an open end, or one that is given as an age, has moved by the second run. So each transaction of its undo
-records the range in a savepoint, ``kingbus_undo_range_WORDS_START_LAST``, and the same search then keeps to that.
+records the range in a `RangeRecord`, and the same search then keeps to that.
 """
 
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.commit_time import SECOND
@@ -27,12 +25,11 @@ from kingbus_node.jobs.recovery.search.columns import ColumnFilter
 from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Match
 from kingbus_node.jobs.recovery.search.search import Search
 from kingbus_node.jobs.recovery.undo.column_names import SourceColumns
+from kingbus_node.jobs.recovery.undo.ddl import MARK
+from kingbus_node.jobs.recovery.undo.lost_tables import STAGING_SUFFIX
 from kingbus_node.jobs.recovery.undo.mistake import MAX_TRANSACTIONS
+from kingbus_node.jobs.recovery.undo.records import ANY_RECORD, RangeRecord
 from kingbus_node.util.listing import list_some
-
-_OWN_DDL: Final = re.compile(r"/\* kingbus_undo \*/|_\d{14}_del\b")  # see `lost_tables.staging_name`
-_OWN_SAVEPOINT: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_")
-_RANGE: Final = re.compile(rb"SAVEPOINT [`\"]?kingbus_undo_range_([0-9a-f]{12})_([0-9a-f]{1,14})_([0-9a-f]{16})[`\"]?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,15 +68,15 @@ class Matches:
             raise OperationError("no transaction matches. Check the options with `kingbus binlogs search`")
         if self._search.words:
             last = _digest(next(reversed(self._found)))
-            self.savepoints = [f"kingbus_undo_range_{self._words}_{self._criteria.since:x}_{last}"]
+            self.savepoints = [RangeRecord(self._words, self._criteria.since or 0, last).name()]
         return [place for place, _ in self._found.values()]
 
     def _watch_range(self, statement: Statement, _name: str, _place: FilePosition) -> None:
-        if (found := _RANGE.fullmatch(statement.data)) and found[1].decode() == self._words:
-            self._criteria, self._last = replace(self._criteria, since=int(found[2], 16)), found[3].decode()
+        if (record := RangeRecord.parse(statement.data)) and record.words == self._words:
+            self._criteria, self._last = replace(self._criteria, since=record.since), record.last
 
     def _watch_undos(self, statement: Statement, name: str, _place: FilePosition) -> None:
-        if _OWN_SAVEPOINT.match(statement.data):
+        if ANY_RECORD.match(statement.data):
             self._undo = name
 
     def _collect(self) -> None:
@@ -108,7 +105,7 @@ class Matches:
 
     def _add(self, match: Match, *, has_ended: bool) -> None:
         ddl = match.changes[0].statement if all(change.kind is ChangeKind.DDL for change in match.changes) else None
-        if match.name == self._undo or (ddl and _OWN_DDL.search(ddl)):
+        if match.name == self._undo or (ddl and (MARK in ddl or STAGING_SUFFIX.search(ddl))):
             self._undos += 1
         elif ddl and not self._takes_ddl(ddl):
             self._ddl.append(match.name)
