@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Final
@@ -10,6 +11,10 @@ import click
 
 TYPED: Final[ContextVar[Sequence[str]]] = ContextVar("typed")
 """The words after the program's name. ``kubectl kingbus`` sets it, because it passes other words on."""
+
+KUBECTL_OPTIONS: Final = ("-c", "--cluster", "-n", "--namespace", "--context", "--kubeconfig", "--as")
+CLUSTER_OPTIONS: Final = (*KUBECTL_OPTIONS, "--admin", "--token-file", "--ca-file")
+"""Those that choose the cluster. A suggested command repeats them, or it might change another one."""
 
 
 def remember_words(context: click.Context, words: Sequence[str]) -> None:
@@ -24,3 +29,14 @@ def typed_arguments() -> list[str]:
         words.remove(context.info_name)
         context = context.parent
     return words
+
+
+def typed_options(names: Sequence[str]) -> str:
+    """Return those of these options that were typed, with their values, as text to append to a shell command."""
+    words, found = iter(typed_arguments()), []
+    for word in words:
+        if word in names:
+            found += [word, next(words, "")]
+        elif word.partition("=")[0] in names or word[:2] in names:
+            found.append(word)
+    return "".join(f" {shlex.quote(word)}" for word in found)

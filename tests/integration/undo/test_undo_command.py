@@ -7,6 +7,7 @@ import re
 import shlex
 import time
 from contextlib import closing, contextmanager
+from contextvars import copy_context
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from support.servers.chain import NO_GTIDS
 from support.servers.undo_site import MARIADB, MYSQL, UndoSite, rows_of
 from unit.cli.runner import kingbus
 
+from kingbus_node.cli.typed import TYPED
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.recovery.undo import plan, survey
@@ -457,10 +459,25 @@ def test_second_run_names_the_way_on_if_the_undo_was_undone(site):
 
     (taken_back,) = undo(*undo(*names))
     with site.unchanged():
-        assert site.command(*names).stdout.endswith(f"To repeat it: kingbus binlogs undo {taken_back}\n")
+        again = f"kingbus binlogs undo {taken_back} --admin http://127.0.0.1:{site.node.admin_port}"
+        assert site.command(*names).stdout.endswith(f"To repeat it: {again}\n")
     undo(taken_back)
     assert site.undo(*names)["taken_back_by"] == []
     assert site.rows() == before
+
+
+def test_search_suggests_an_undo_on_the_same_cluster(site):
+    site.run(TABLE.replace(" t ", " hinted "))
+    (name,) = site.mistake("DELETE FROM hinted")
+    admin = f"--admin=http://127.0.0.1:{site.node.admin_port}"
+    search = "binlogs", "search", "--table", "d.hinted", "--type=delete"
+    wait_until(lambda: name in kingbus(admin, *search).stdout, 60, "the node to have the mistake")
+    assert kingbus(admin, *search).stderr.endswith(f"binlogs undo {name} {admin}\n")
+
+    plugin = copy_context()
+    plugin.run(TYPED.set, ["-nshop", *search, "--pod=leader", "-c", "orders", "--context=a {b}"])
+    hint = plugin.run(kingbus, admin, *search).stderr
+    assert hint.endswith(f"binlogs undo {name} -nshop -c orders '--context=a {{b}}'\n")
 
 
 def test_tables_and_transactions_can_be_undone_in_parts(site):

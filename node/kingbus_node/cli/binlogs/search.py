@@ -26,6 +26,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, archive_option, default_directory, defaults_file_option, table_option
 from kingbus_node.cli.output import printable, size, utc
+from kingbus_node.cli.typed import CLUSTER_OPTIONS, KUBECTL_OPTIONS, typed_options
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
 
@@ -122,7 +123,8 @@ def search(
         _tell(line)
     only = "".join(f" --column {shlex.quote(column)}" for column in columns)
     for hint in filter(None, hints) if form == "table" and not option else ():
-        _tell(hint.format((hints[hint] if matches == 1 else "GTID") + only))
+        name = (hints[hint] if matches == 1 else "GTID") + only
+        _tell(hint.format(name, cluster=typed_options(CLUSTER_OPTIONS), kubectl=typed_options(KUBECTL_OPTIONS)))
     if any("%" in table for table in tables) and not matches:
         _tell("In --table, % is an ordinary character. The wildcard is *.")
     if gaps:

@@ -34,7 +34,7 @@ from kingbus_node.cli.options import (
 )
 from kingbus_node.cli.output import Format, output_option, print_data, printable, program
 from kingbus_node.cli.times import is_relative
-from kingbus_node.cli.typed import typed_arguments
+from kingbus_node.cli.typed import CLUSTER_OPTIONS, typed_arguments, typed_options
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.recovery.undo.request import UndoResult
@@ -200,7 +200,7 @@ def _summary(result: UndoResult, *, has_choice: bool) -> str:
         saved += " If an earlier run has skipped rows, they were not tried again."
     if not result.taken_back_by:
         return f"{outcome}{saved}"
-    again = shlex.join([*program().split(), "binlogs", "undo", *result.taken_back_by])
+    again = shlex.join([*program().split(), "binlogs", "undo", *result.taken_back_by]) + typed_options(CLUSTER_OPTIONS)
     return f"{outcome}{saved} But an earlier undo was itself undone since. To repeat it: {again}"
 
 
