@@ -3,37 +3,53 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import subprocess
+import sys
 
 import pytest
 from support.kube.api import minimal_cluster
+from support.kube.control_plane import kubeconfig
+from support.paths import ROOT
 
+from kingbus_operator.kube.client import login
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.queue import Queue
 from kingbus_operator.shell.watch import watch
 
 
-@pytest.mark.parametrize("is_cancelled", [True, False])
-def test_watches_end_without_cancelling_other_tasks(namespace, is_cancelled):
+@pytest.mark.parametrize("how", ["cancelled", "stopped"])
+def test_watches_end_without_cancelling_other_tasks(namespace, tmp_path, how):
     namespace.post(minimal_cluster())
+    file = tmp_path / "kubeconfig"
+    file.write_text(kubeconfig(namespace.plane.admin))
+    # In a process of its own: kopf's connections can outlast the loop, and their warnings would fail a later test.
+    environment = {**os.environ, "KUBECONFIG": str(file), "PYTHONPATH": str(ROOT / "tests")}
+    left = subprocess.check_output([sys.executable, __file__, namespace.name, how], env=environment, text=True)
+    assert set(left.splitlines()) == {"release", f"reconcile {namespace.name}/orders"}
 
-    async def scenario():
-        stop, reconciling = asyncio.Event(), asyncio.Event()
 
-        async def reconcile(_namespace, _name):
-            reconciling.set()
-            await asyncio.Event().wait()
+async def print_tasks_after_watches(namespace, how):
+    stop, reconciling = asyncio.Event(), asyncio.Event()
 
-        queue = Queue(reconcile, Metrics())
-        queue.resume()
-        watches = asyncio.create_task(watch(queue, namespace.plane.admin, [namespace.name], asyncio.Event(), stop))
-        await asyncio.wait_for(reconciling.wait(), 90)
-        release = asyncio.create_task(asyncio.Event().wait(), name="release")
-        stop.set()
-        if is_cancelled:
-            watches.cancel()
-        await asyncio.wait([watches], timeout=90)
-        left = {task.get_name() for task in asyncio.all_tasks() - {asyncio.current_task()}}
-        await queue.pause()
-        assert left == {release.get_name(), f"reconcile {namespace.name}/orders"}
+    async def reconcile(_namespace, _name):
+        reconciling.set()
+        await asyncio.Event().wait()
 
-    asyncio.run(scenario())
+    queue = Queue(reconcile, Metrics())
+    queue.resume()
+    watches = asyncio.create_task(watch(queue, await login(), [namespace], asyncio.Event(), stop))
+    await asyncio.wait_for(reconciling.wait(), 90)
+    release = asyncio.create_task(asyncio.Event().wait(), name="release")
+    stop.set()
+    if how == "cancelled":
+        watches.cancel()
+    await asyncio.wait([watches], timeout=90)
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        print(task.get_name())
+    release.cancel()
+    await queue.pause()
+
+
+if __name__ == "__main__":
+    asyncio.run(print_tasks_after_watches(*sys.argv[1:]))
