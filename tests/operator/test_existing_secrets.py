@@ -13,7 +13,6 @@ from support.commands import run
 from support.kube.api import Namespace, minimal_cluster, with_field
 from support.kube.harness import apply_secret, new_harness
 from support.kube.volumes import volume_files, write_files
-from support.servers.archives import wait_archived
 
 from kingbus_node.config.loader import parse
 from kingbus_node.dbserver.client.connection import ServerConnection
@@ -93,10 +92,10 @@ def test_node_and_backup_job_log_in_with_the_named_keys(namespace: Namespace, po
         assert session.query("SELECT CURRENT_USER()")[0][0] == "moco-readonly@%"
 
     write_files(tmp_path / "job", in_job)
-    wait_archived(node)
     (container,) = job["spec"]["containers"]
     command = [word.replace(CONFIG_DIR, f"{tmp_path}/job") for word in (*container["command"], *container["args"])]
-    run(*command, env={"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"})
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    run(*command, env={"PATH": path, "KINGBUS_ADMIN": f"127.0.0.1:{node.admin_port}"})
     assert [path for path in (tmp_path / "bucket").rglob("*") if "backups" in path.parts and path.is_file()]
 
 

@@ -23,7 +23,7 @@ from support.random_data.dice import Dice
 from support.random_data.oracle import Contents, differences
 from support.random_data.schema import remove_schema
 from support.random_data.session import RawSession
-from support.servers.archives import last_gtid, wait_archived, wait_gtids_archived
+from support.servers.archives import last_gtid, wait_gtids_archived
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report
 from unit.cli.runner import kingbus
@@ -105,7 +105,6 @@ class Twins:
         (self._source.directory / "bucket").mkdir()
         archive = {"url": f"file://{self._source.directory}/bucket", "interval": "100ms"}
         self._node = pool.node(self._source, {"archive": archive})
-        wait_archived(self._node)  # a backup needs the first upload
         self._dba = Dba(pool.directory / f"twins-{release}", self._source.binaries, archive)
         self._transcript = ""
         self._seconds = 1.0  # seconds of the last undo that has changed rows

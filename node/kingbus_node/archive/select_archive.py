@@ -18,6 +18,10 @@ from kingbus_node.store.metadata import Part
 from kingbus_node.store.state import LogState
 
 
+class NoArchiveError(RestoreError):
+    """The store has no such archive: its first upload is still to come, or the URL or the name is wrong."""
+
+
 class _Archive(NamedTuple):
     """An archive, and the log's state at its end."""
 
@@ -74,8 +78,12 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
         wanted = "one archive" if name is None else f"an archive {name}"
         if name is not None and latest:
             wanted += " that is not superseded"
-        choice = ": choose with --archive" if names else ": check the prefix in archive.url"
-        raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
+        if not names:
+            raise NoArchiveError(
+                f"expected {wanted} in {bucket.url}, found none. If the archive is new, try again once `kingbus "
+                "archive status` shows an upload. Otherwise check the prefix in archive.url"
+            )
+        raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends)}: choose with --archive")
     return ArchiveCatalog(bucket, keys, found[name].parts, catalogs.values())
 
 

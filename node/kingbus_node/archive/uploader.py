@@ -176,6 +176,8 @@ class Uploader:
         return parse_layout(head, name).end == self.newest.length
 
     def _is_due(self, state: LogState, visible: int) -> bool:
+        if state.index < self._catalog.parts[-1].first or state.file is None:
+            return True  # no backup can start until the archive exists and has a binlog
         since = self._times.oldest
         if since is None or abs(time.time() - since) >= self._interval:
             return True

@@ -175,9 +175,10 @@ def _request(
 def _create(job: JobOptions, request: BackupRequest, form: Format, period: float | None = None) -> None:
     if period is not None:
         with _running(job) as context:
+            from kingbus_node.jobs.recovery.backup.first_upload import await_archive
             from kingbus_node.jobs.recovery.backup.schedule import recent_backup
 
-            recent = recent_backup(context.open_archive(), request, period)
+            recent = recent_backup(await_archive(context, request.server), request, period)
         if recent is not None:
             print_result(_manifest(recent), form, f"No {recent.kind} backup is due: {recent.id} is recent enough.")
             return

@@ -13,7 +13,6 @@ from support.commands import run
 from support.servers.installed import contents, install, machine, starts
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.waiting import wait_until
 
 UNITS = ["kingbus-backup.service", "kingbus-backup.timer"]
 
@@ -39,7 +38,6 @@ def test_timer_takes_one_backup_while_it_has_a_login(shell, nodes, tmp_path):
         file.write(f"archive: {{url: 'file://{bucket}', interval: 100ms}}\n")
     reader.type("kingbus config apply")
     assert installed() == {*UNITS, "kingbus-backup.cnf"}
-    wait_until(lambda: shell.status()["archive"]["recoverable"], 90, "the first upload")
 
     units, programs = hosts[0] / "etc/systemd/system", str(Path(sys.executable).parent)
     for name in UNITS:

@@ -46,7 +46,7 @@ def add_arguments(stage, server, user, donor):
 
 
 def restart_without_filter_and_failover(stage):
-    """Restart all nodes, which resets their users files. Give them an archive, and wait until it has the log."""
+    """Restart all nodes, which resets their users files. Give them an archive."""
     (stage.directory / "bucket").mkdir()
     archive = {"archive": {"url": f"file://{stage.directory}/bucket", "interval": "100ms"}}
     (stage.dba.directory / "kingbus.yaml").write_text(yaml.safe_dump(archive))
@@ -54,7 +54,6 @@ def restart_without_filter_and_failover(stage):
         node._settings.update(archive)
     stage.restart_with(**stage.settings | {"failover": stage.settings["failover"] | {"mode": "off"}})
     stage.cluster.wait_ready()
-    wait_until(lambda: (stage.cluster.nodes[0].status().get("archive") or {}).get("parcels"), 60, "the first upload")
 
 
 @pytest.mark.parametrize("release", [MYSQL, pytest.param(MARIADB, marks=pytest.mark.long)])
@@ -80,7 +79,7 @@ def test_filtered_replica_is_refused_until_it_is_rebuilt(pool, tmp_path, release
         replica.sql("STOP REPLICA", "RESET REPLICA ALL")
         restart_without_filter_and_failover(stage)
         assert FILTERED in refusal(stage, ["source", "switch", stage.name(replica), "--force", *admin(stage)])
-        assert FILTERED in refusal(stage, backup_arguments(replica))
+        assert FILTERED in refusal(stage, [*backup_arguments(replica), *admin(stage)])
         assert "was a filtered replica" in refusal(stage, restore_arguments(replica))
         assert FILTERED in refusal(stage, add_arguments(stage, empty, REPLICATION_USER, replica))
         with pytest.raises(CommandRefused, match=FILTERED):

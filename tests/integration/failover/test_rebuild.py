@@ -66,8 +66,11 @@ def start_archive(stage, directory):
     (stage.dba.directory / "kingbus.yaml").write_text(yaml.safe_dump(archive))
     stage.cluster.nodes[0]._settings.update(archive)
     stage.restart_with(**stage.settings)
-    node = stage.cluster.nodes[0]
-    wait_until(lambda: (node.status().get("archive") or {}).get("parcels"), 60, "the first upload")
+
+
+def back_up(stage, server, *options):
+    admin = f"--admin=127.0.0.1:{stage.cluster.nodes[0].admin_port}"
+    Commands(stage.dba, random.Random(0), kills=[0]).run([*backup_arguments(server), admin, *options])
 
 
 @pytest.fixture(params=[MYSQL, MARIADB])
@@ -131,7 +134,7 @@ def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
 @pytest.mark.long(but=MARIADB)
 def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transactions(stage):
     old, _ = roles(stage)
-    Commands(stage.dba, random.Random(0), kills=[0]).run(backup_arguments(old))
+    back_up(stage, old)
     old.sql(f"INSERT INTO {TABLE} (count) VALUES (7)")
     crash(stage, old, CHANGE)
     old.start()
@@ -309,7 +312,7 @@ def test_former_source_is_rebuilt_from_its_own_clone_backup(pool, tmp_path, monk
         start_archive(stage, tmp_path)
         old, new = roles(stage)
         old.sql("SET sql_log_bin = 0", "INSTALL PLUGIN clone SONAME 'mysql_clone.so'")
-        Commands(stage.dba, random.Random(0), kills=[0]).run([*backup_arguments(old), "--method", "clone"])
+        back_up(stage, old, "--method", "clone")
         old.sql(f"INSERT INTO {TABLE} (count) VALUES (7)")
         crash(stage, old, CHANGE)
         old.start()

@@ -119,8 +119,7 @@ def test_spare_server_takes_a_purged_statement_back(site, pool, monkeypatch, tmp
     monkeypatch.setenv("PATH", str(site.source.binaries.binlog.parent), prepend=":")
     (tmp_path / "my.cnf").write_text("[client]\nuser=root\n")
     source = f"--from=127.0.0.1:{site.source.port}", f"--defaults-file={tmp_path}/my.cnf"
-    site.archive()  # a backup needs the first upload
-    backup = kingbus("backup", "create", *source, site.config)
+    backup = kingbus("backup", "create", *source, site.config, f"--admin=127.0.0.1:{site.node.admin_port}")
     assert backup.exit_code == 0, backup.output
     before, names = site.rows(), site.mistake("SET binlog_format = STATEMENT; UPDATE t SET n = 0")
     site.purge()

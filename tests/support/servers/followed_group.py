@@ -117,8 +117,8 @@ class FollowedGroup:
             writer.join()
 
     def back_up(self, member: Server) -> None:
-        wait_until(lambda: "archiving binlogs to" in self.node.log.read_text(), 90, "the archive to exist")
-        self._run("backup", "create", "--from", f"127.0.0.1:{member.port}", *self._config)
+        admin = ("--admin", f"127.0.0.1:{self.node.admin_port}")
+        self._run("backup", "create", "--from", f"127.0.0.1:{member.port}", *self._config, *admin)
 
     def add_replica(self, donor: Server) -> Server:
         replica = self._new_server()

@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit.archive.buckets import KEY, catalog_in, objects_in, upload_all, uploader_of
 from unit.store.histories import check_block, generated_log, plans, within
-from unit.store.samples import examples, executed, new_log, write
+from unit.store.samples import Source, examples, executed, new_log, write
 
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket
@@ -29,6 +29,7 @@ from kingbus_node.archive.worker import ArchiveWorker
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import ArchiveSettings, Encryption
 from kingbus_node.store.errors import RetryLaterError
+from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.control import ControlSocket
@@ -267,6 +268,15 @@ def test_upload_waits_for_the_interval_and_records_commit_times(tmp_path: Path) 
     assert eager.newest is not None
     assert eager.newest.times[-1] >= (log.last_index, before * 1000)
     log.close()
+
+
+def test_first_object_and_first_binlog_do_not_wait_for_the_interval(tmp_path: Path) -> None:
+    with closing(Log.open(tmp_path / "log", segment_bytes=1 << 20)) as log:
+        source, watermark = Source(), Watermark.open(log.directory)
+        patient = Uploader(log.directory, watermark, catalog_in(tmp_path / "bucket"), CommitTimes(watermark), 3600)
+        for entry, is_due in ((source.flavor(), True), (source.file(), True), (source.transaction(), False)):
+            write(log, entry)
+            assert patient.step() is is_due
 
 
 def test_lagging_uploader_skips_to_the_end_of_the_archive(tmp_path: Path) -> None:

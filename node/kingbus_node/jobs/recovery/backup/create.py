@@ -45,6 +45,7 @@ from kingbus_node.jobs.copies.tool_output import tool_output
 from kingbus_node.jobs.recovery.backup.choose_server import choose_server
 from kingbus_node.jobs.recovery.backup.clone_checks import check_donor, read_upper_bound
 from kingbus_node.jobs.recovery.backup.clone_recorder import CloneRecorder
+from kingbus_node.jobs.recovery.backup.first_upload import await_archive
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
@@ -106,7 +107,7 @@ def create_backup(
     """Store a backup. `progress` gets the server, and the bytes read so far. Raises OperationError, ConfigError,
     ServerError, StoreError or OSError, and then leaves no backup.
     """
-    login, catalog, kind = context.login, context.open_archive(), request.kind
+    login, catalog, kind = context.login, await_archive(context, request.server), request.kind
 
     def check(server: Address, login: Login) -> None:
         _check_server(catalog, login, server, kind)
