@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -108,6 +109,18 @@ UNUSUAL_VALUES: dict[str, Sequence[object]] = {
     "spec.imagePullSecrets": [[{"name": "a"}, {"name": "a"}]],
 }  # fmt: skip
 
+FIRST_IS_VALID = {
+    "metadata.name", "spec.storage.size", "spec.source.serverId", "spec.source.compression", "spec.services.leader",
+    "spec.access.tls.dnsNames", "spec.storage.accessMode", "spec.updates", "spec.podSecurityContext",
+    "spec.securityContext", "spec.podTemplate",
+}  # fmt: skip
+"""The fields whose first unusual value must be accepted."""
+
+# The API server's own phrases, and the imperatives in the messages of the CRD's rules.
+_ADVICE = (
+    r"should |must |may not |supported values|Required value|Duplicate value|unknown field|: (set|write|name|remove) "
+)
+
 
 async def faults(api: Api, body: Json) -> list[str]:
     """Return the problems with a manifest that the API server has accepted."""
@@ -136,26 +149,37 @@ async def faults(api: Api, body: Json) -> list[str]:
     return found
 
 
-def manifests(namespace: str) -> Iterator[tuple[str, Json]]:
-    """Yield a description and a complete manifest for each unusual value."""
+def manifests(namespace: str) -> Iterator[tuple[str, object, Json]]:
+    """Yield the field, the value and a complete manifest for each unusual value."""
     for number, (field, values) in enumerate(UNUSUAL_VALUES.items()):
         for second, value in enumerate(values):
             body = with_field(
                 with_field(minimal_cluster(f"c{number}-{second}x"), "metadata.namespace", namespace), field, value
             )
-            yield f"{field} = {value!r:.80}", body
+            yield field, value, body
+
+
+def gives_advice(error: ApiError, field: str) -> bool:
+    """Return whether a refusal names the field, and then says what it expects."""
+    name = field.rpartition(".")[2]
+    return error.status in (400, 422) and re.search(rf"\b{name}\b.*({_ADVICE})", error.message) is not None
 
 
 def test_unusual_values_are_rejected_with_advice_or_work(namespace: Namespace) -> None:
     async def scenario(api: Api) -> list[str]:
         problems = []
-        for what, body in manifests(namespace.name):
+        for field, value, body in manifests(namespace.name):
+            what = f"{field} = {value!r:.80}"
             try:
                 accepted = await api.create(body)
             except ApiError as error:
                 print(f"{what}: {error.message}")
-                continue
-            problems += [f"{what}: {fault}" for fault in await faults(api, accepted)]
+                if field in FIRST_IS_VALID and value is UNUSUAL_VALUES[field][0]:
+                    problems.append(f"{what}: valid, but refused: {error}")
+                elif not gives_advice(error, field):
+                    problems.append(f"{what}: refused without advice: {error}")
+            else:
+                problems += [f"{what}: {fault}" for fault in await faults(api, accepted)]
         return problems
 
     problems = namespace.run(scenario)
