@@ -111,7 +111,9 @@ def node(path: Path) -> None:
 
 
 @main.command()
-@click.option("--check", is_flag=True, help="Run unattended, and exit with 0 only if the replica matches the source.")
+@click.option(
+    "--check", is_flag=True, expose_value=False, help="Has no effect: every run exits with 0 only if the data matches."
+)
 @click.option(
     "--flavor",
     type=click.Choice(["mysql", "mariadb"]),
@@ -123,7 +125,7 @@ def node(path: Path) -> None:
     "--seconds",
     type=click.FloatRange(min=1),
     default=None,
-    help="How long to write rows.  [default: 60; 12 with --check; 4 with --failover or --restore]",
+    help="How long to write rows.  [default: 10; 4 with --failover or --restore]",
 )
 @click.option(
     "--failover", is_flag=True, help="Also kill the source, check that no acknowledged commit is lost, and rewind it."
@@ -134,7 +136,7 @@ def node(path: Path) -> None:
     is_flag=True,
     help="Instead, undo a DELETE and restore a dropped table, and exit with 0 only if the data is back.",
 )
-def demo(check: bool, flavor: str, seconds: float | None, failover: bool, recover: bool) -> None:
+def demo(flavor: str, seconds: float | None, failover: bool, recover: bool) -> None:
     """Run a real source, three nodes and a replica on this machine, under a write load.
 
     The demo kills the leader once, with SIGKILL. All files are in a temporary directory, which is deleted at the end.
@@ -148,5 +150,5 @@ def demo(check: bool, flavor: str, seconds: float | None, failover: bool, recove
         from kingbus_node.demo.recovery import RecoveryDemo
 
     scenario = RecoveryDemo if recover else FailoverDemo if failover else LeaderLossDemo
-    default_seconds = 4 if recover or failover else 12 if check else 60
+    default_seconds = 4 if recover or failover else 10
     sys.exit(scenario(seconds or default_seconds).run(Flavor(flavor)))

@@ -1,9 +1,9 @@
 """``kingbus demo``: a real source, three Kingbus nodes and a real replica on this machine, under a write load.
 
-1. The source and the cluster start, the workload begins, and all nodes store its binlog.
-2. Under load, a replica connects to a local port that forwards to the current leader, and catches up.
-3. Halfway through, the leader is killed with SIGKILL. Another node is elected, and the replica continues from it
-   without intervention. The killed node restarts and catches up.
+1. The source and the cluster start. A replica connects to a local port that forwards to the current leader.
+2. The workload begins. It writes more slowly whenever the replica falls behind, since all share one machine.
+3. Once the replica is current under that load, the leader is killed with SIGKILL. Another node is elected, and the
+   replica continues from it without intervention. The killed node restarts and catches up.
 4. Finally, all tables of source and replica are compared, and each node's GTID set is compared with the source's.
 
 All files are in a temporary directory. All processes are stopped, however the demo ends.
@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 from rich.text import Text
@@ -35,10 +36,11 @@ from kingbus_node.demo.servers.replication import (
 )
 from kingbus_node.demo.view import Host, Snapshot, View
 from kingbus_node.demo.waiting import Timeout, wait_until
-from kingbus_node.demo.workload.writer import Workload
+from kingbus_node.demo.workload.writer import CURRENT_SECONDS, Workload
 
 _REFRESH_SECONDS = 0.25
 _START_SECONDS = 90.0
+_SHARE_BEFORE_KILL = 0.4
 
 
 class LeaderLossDemo(Scenario):
@@ -51,16 +53,19 @@ class LeaderLossDemo(Scenario):
         self._replica = Server(binaries, directory / "replica", server_id=2)
         self._cluster = three_nodes(self._source, directory)
         self._workload = Workload(self._source)
-        self._replicating = False
         name = f"{binaries.release.flavor.value} {binaries.version}"
         self._view = View(self._console, f"{name} → Kingbus → {name}")
-        with self._console.status("starting the servers (a minute or two on a busy machine)"):
-            for name, server in (("source", self._source), ("replica", self._replica)):
-                self._report(f"starting the {name}")
-                cleanup.enter_context(server)
+        for part in (self._source, self._replica, self._cluster):
+            cleanup.callback(part.kill)
+        with self._console.status("starting the servers"), ThreadPoolExecutor(max_workers=1) as background:
+            self._report("starting the source and the replica (the first run also initialises their data)")
+            replica_started = background.submit(self._replica.start)
+            self._source.start()
             self._workload.prepare()
             self._report(f"starting {len(self._cluster.nodes)} Kingbus nodes")
-            cleanup.enter_context(self._cluster)
+            self._cluster.start()
+            replica_started.result()
+        self._replica_connection = cleanup.enter_context(closing(self._replica.connect()))
         self._forwarder = Forwarder(self._leader_address)
         cleanup.callback(self._forwarder.close)
         cleanup.callback(self._workload.stop)
@@ -73,22 +78,21 @@ class LeaderLossDemo(Scenario):
             f"{forwarder.port} forwards to the leader"
         )
         pages = ", ".join(f"http://127.0.0.1:{node.admin_port}" for node in cluster.nodes)
-        view.event(f"status pages (while the demo runs): {pages}")
+        view.event(f"status pages (`--seconds 600` leaves time to look): {pages}")
         view.event(f"{cluster.wait_leader().name} is the leader")
+        replicate(self._replica, Upstream(forwarder.port))
+        wait_caught_up(self._source, self._replica)
+        view.event("the replica is now replicating from the Kingbus leader")
         self._workload.start()
         with view.live():
-            self._watch(until=self._seconds * 0.25)
-            replicate(self._replica, Upstream(forwarder.port))
-            self._replicating = True
-            view.event("the replica is now replicating from the Kingbus leader")
-            self._watch(until=self._seconds * 0.5)
+            self._watch(until=self._seconds * _SHARE_BEFORE_KILL)
             killed = self._kill_leader()
-            self._watch(until=self._seconds * 0.65)
+            self._refresh()  # shows the node as down
             killed.launch()
-            self._watch(until=self._seconds * 0.65 + _START_SECONDS, stop_when=killed.is_ready)
+            self._watch(until=self._workload.elapsed + _START_SECONDS, stop_when=killed.is_ready)
             killed.start(_START_SECONDS)  # raises if it is still not ready
             view.event(f"{killed.name} has restarted and caught up", "bold green")
-            self._watch(until=max(self._seconds, self._workload.elapsed + self._seconds * 0.1))
+            self._watch(until=self._seconds)
         self._workload.stop()
         return self._compare()
 
@@ -101,9 +105,16 @@ class LeaderLossDemo(Scenario):
         return None if leader is None else (leader.host, leader.port)
 
     def _kill_leader(self) -> NodeProcess:
-        """Kill the leader, and report how long the election took and when the replica received new data."""
+        """Kill the leader, and report how long the election took and when the replica applied new data."""
+        # A replica with a backlog would make this measure its own speed, and not the change of leader.
+        before = wait_until(
+            self._current_snapshot, _START_SECONDS, "the replica to be current", interval=_REFRESH_SECONDS
+        )
+        self._view.event(
+            f"the source commits {before.transactions / before.elapsed:.0f} transactions/s, "
+            f"and the replica is {before.lag:.2f} s behind"
+        )
         leader = self._cluster.wait_leader()
-        before = self._replicated_timestamp() or 0.0
         leader.kill()
         started, killed_at = time.monotonic(), time.time()
         self._view.event(f"killed {leader.name}, the leader (SIGKILL)", "bold red")
@@ -111,12 +122,11 @@ class LeaderLossDemo(Scenario):
         elected = time.monotonic() - started
 
         def has_new_data() -> bool:
-            pulse = self._replicated_timestamp() or 0.0
-            return pulse > max(before, killed_at)
+            return self._replicated_timestamp() > killed_at
 
-        wait_until(has_new_data, _START_SECONDS, "the replica to receive a new transaction", interval=0.02)
+        wait_until(has_new_data, _START_SECONDS, "the replica to apply a new transaction", interval=0.02)
         self._view.event(
-            f"{new.name} became the leader after {elected:.1f} s; the replica received its next transaction after "
+            f"{new.name} became the leader after {elected:.1f} s; the replica applied a new transaction after "
             f"{time.monotonic() - started:.1f} s",
             "bold green",
         )
@@ -124,30 +134,36 @@ class LeaderLossDemo(Scenario):
 
     def _watch(self, *, until: float, stop_when: Callable[[], bool] = lambda: False) -> None:
         """Refresh the view until the workload has run for ``until`` seconds, or ``stop_when`` returns True."""
-        while (elapsed := self._workload.elapsed) < until and not stop_when():
-            self._workload.check()
-            self._cluster.check()
-            self._view.show(self._snapshot(elapsed))
+        while self._workload.elapsed < until and not stop_when():
+            self._refresh()
             time.sleep(_REFRESH_SECONDS)
 
-    def _snapshot(self, elapsed: float) -> Snapshot:
-        lag = None
-        replica = Host("replica", self._replica.port, "", "")
-        if self._replicating:
-            current = status(self._replica)
-            if current is not None and current.broken:
-                raise ReplicationBroken(f"{self._replica!r}: {current.broken}")
-            replica = Host(
-                "replica", self._replica.port, "", current.gtids.replace("\n", "") if current is not None else None
-            )
-            pulse = self._replicated_timestamp()
-            lag = None if not pulse else time.time() - pulse
+    def _refresh(self) -> Snapshot:
+        """Take a snapshot, show it, and adapt the load to it."""
+        self._workload.check()
+        self._cluster.check()
+        snapshot = self._snapshot()
+        self._view.show(snapshot)
+        self._workload.adapt(snapshot.lag)
+        return snapshot
+
+    def _current_snapshot(self) -> Snapshot | None:
+        """Refresh the view, and return its snapshot if the replica is current."""
+        snapshot = self._refresh()
+        return snapshot if snapshot.transactions and snapshot.lag <= CURRENT_SECONDS else None
+
+    def _snapshot(self) -> Snapshot:
+        current = status(self._replica)
+        if current is not None and current.broken:
+            raise ReplicationBroken(f"{self._replica!r}: {current.broken}")
+        replica = Host("replica", self._replica.port, "", None if current is None else current.gtids.replace("\n", ""))
         nodes = [
             Host(node.name, node.port, "", None)
             if (state := state_of(node)) is None
             else Host(node.name, node.port, state.role, state.gtid.executed.replace("\n", ""))
             for node in self._cluster.nodes
         ]
+        elapsed = self._workload.elapsed
         return Snapshot(
             elapsed=elapsed,
             seconds=self._seconds,
@@ -157,15 +173,21 @@ class LeaderLossDemo(Scenario):
             source=Host("source", self._source.port, "", executed_gtids(self._source)),
             nodes=nodes,
             replica=replica,
-            lag=lag,
+            lag=self._lag(),
         )
 
-    def _replicated_timestamp(self) -> float | None:
-        """Return the newest time that the workload wrote on the source and that has reached the replica, or None."""
-        if not self._replica.value("SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'"):
-            return None
-        value = self._replica.value("SELECT MAX(at) FROM shop.pulse")
-        return float(value) if isinstance(value, float | int) else None
+    def _lag(self) -> float:
+        """Return the age in seconds of the replica's newest timestamp, or 0 if the source has no newer one."""
+        written, replicated = self._workload.pulse, self._replicated_timestamp()
+        if replicated >= written:
+            return 0.0
+        return time.time() - replicated if replicated else self._workload.elapsed
+
+    def _replicated_timestamp(self) -> float:
+        """Return the newest time that the workload wrote on the source and that has reached the replica, or 0."""
+        with self._replica_connection.cursor() as cursor:
+            cursor.execute("SELECT at FROM shop.pulse")
+            return float(cursor.fetchall()[0][0])
 
     def _compare(self) -> list[str]:
         load = self._workload

@@ -41,7 +41,7 @@ class Scenario(ABC):
         """Run the demo, print its result, and return the exit code: 0 only if the data is equal."""
         with interruptible():
             try:
-                with self._console.status("getting the database server (the first download takes a few minutes)"):
+                with self._console.status("getting the database server"):
                     binaries = ensure(demo_release(flavor, self._report), self._report)
                 with tempfile.TemporaryDirectory(prefix="kingbus-demo-") as directory, ExitStack() as cleanup:
                     self._start(binaries, Path(directory), cleanup)

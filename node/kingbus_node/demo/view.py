@@ -38,8 +38,8 @@ class Snapshot:
     source: Host
     nodes: Sequence[Host]
     replica: Host
-    lag: float | None
-    """Replication lag: the age in seconds of the newest source timestamp on the replica."""
+    lag: float
+    """Replication lag: the age in seconds of the newest source timestamp on the replica, or 0 if none is newer."""
 
 
 class View:
@@ -107,8 +107,8 @@ def _compact_gtids(host: Host) -> str:
     return _UUID.sub("", host.executed).lstrip(":") or "empty"
 
 
-def _format_lag(seconds: float | None) -> str:
-    return "no lag data yet" if seconds is None else f"lag {max(0.0, seconds):.2f} s"
+def _format_lag(seconds: float) -> str:
+    return f"lag {max(0.0, seconds):.2f} s"
 
 
 def _shorten_uuids(gtids: str) -> str:

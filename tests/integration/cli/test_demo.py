@@ -14,11 +14,12 @@ from support.commands import KINGBUS
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.writer import CURRENT_SECONDS
 
 
 def start(flavor: Flavor, directory: Path, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [*KINGBUS, "demo", "--check", "--flavor", flavor.value, *arguments],
+        [*KINGBUS, "demo", "--flavor", flavor.value, *arguments],
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env={**os.environ, "TMPDIR": str(directory)},
     )  # fmt: skip
 
@@ -47,12 +48,14 @@ def assert_nothing_is_left(directory: Path) -> None:
 @pytest.mark.parametrize("flavor", list(Flavor))
 @pytest.mark.long(but="mysql")
 def test_demo_ends_with_equal_tables_and_exit_code_0(flavor: Flavor, tmp_path: Path) -> None:
-    with start(flavor, tmp_path, "--seconds", "6") as demo:
+    with start(flavor, tmp_path) as demo:
         output, _ = demo.communicate(timeout=150)
     assert demo.returncode == 0, output
     assert re.search(r"starting 3 Kingbus nodes(.|\n)*status pages.*: http://127.0.0.1:\d+, ", output)
     assert re.search(r"killed node-\d, the leader \(SIGKILL\)", output)
-    assert "the replica received its next transaction after" in output
+    (lag,) = re.findall(r"the replica is (\S+) s behind\nkilled", output)
+    assert float(lag) <= CURRENT_SECONDS
+    assert "the replica applied a new transaction after" in output
     assert "all nodes shut down cleanly" in output
     assert "The replica has the same data as the source." in output
     outputs.check("README.md", "# Kingbus", output)
@@ -83,13 +86,17 @@ def test_failover_demo_ends_with_the_former_source_as_a_replica(flavor: Flavor, 
     assert_nothing_is_left(tmp_path)
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(
+    ("number", "step"),
+    [(signal.SIGINT, "now replicating"), (signal.SIGTERM, "now replicating"), (signal.SIGINT, "starting 3 Kingbus")],
+    ids=["2", "15", "starting"],
+)
 @pytest.mark.long(but="15")
-def test_an_interrupted_demo_leaves_nothing_behind(number: signal.Signals, tmp_path: Path) -> None:
-    with start(Flavor.MARIADB, tmp_path, "--seconds", "60") as demo:
+def test_an_interrupted_demo_leaves_nothing_behind(number: signal.Signals, step: str, tmp_path: Path) -> None:
+    with start(Flavor.MARIADB, tmp_path, "--check", "--seconds", "60") as demo:
         assert demo.stdout is not None
         output = ""
-        while "replica is now replicating" not in output:
+        while step not in output:
             line = demo.stdout.readline()
             assert line, output
             output += line

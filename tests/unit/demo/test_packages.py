@@ -1,9 +1,14 @@
-"""Debian mirrors are found in any form that apt's configuration may have."""
+"""Debian mirrors are found in any form that apt's configuration may have, and packages are unpacked."""
 
 from __future__ import annotations
 
+import shutil
+import subprocess
 from pathlib import Path
 
+import pytest
+
+from kingbus_node.demo.servers import packages
 from kingbus_node.demo.servers.packages import AptSource, debian_mirrors, parse_sources, system_mirrors
 
 DEB822 = """\
@@ -119,3 +124,19 @@ def test_the_environment_names_the_only_mirror_to_use(tmp_path: Path) -> None:
 
 def test_a_system_without_apt_has_no_mirror(tmp_path: Path) -> None:
     assert system_mirrors(tmp_path / "nothing", {}) == []
+
+
+@pytest.mark.skipif(not shutil.which("dpkg-deb"), reason="needs dpkg-deb")
+def test_packages_are_extracted_in_order_and_a_damaged_one_is_named(tmp_path: Path) -> None:
+    for directory in ("merged/usr/lib", "older/lib"):
+        (tmp_path / directory).mkdir(parents=True)
+    (tmp_path / "merged/lib").symlink_to("usr/lib")
+    (tmp_path / "older/lib/library").touch()
+    for name in ("merged", "older"):
+        (tmp_path / name / "DEBIAN").mkdir()
+        (tmp_path / name / "DEBIAN/control").write_text(f"Package: {name}\nVersion: 1\n")
+        subprocess.run(["dpkg-deb", "--nocheck", "--build", tmp_path / name], check=True)
+    (tmp_path / "truncated.deb").touch()
+    with pytest.raises(packages._CommandFailed, match=r"cannot unpack truncated\.deb"):
+        packages._extract(sorted(tmp_path.glob("*.deb")), tmp_path / "root")
+    assert (tmp_path / "root/usr/lib/library").exists()

@@ -9,11 +9,16 @@ sources.list(5) describes the two formats parsed here (one-line and deb822), apt
 
 from __future__ import annotations
 
+import atexit
+import functools
 import os
 import re
 import shutil
 import subprocess
+import tempfile
+import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -30,6 +35,9 @@ _UNUSED = re.compile(
     r"perl|libperl|libgdbm|libdb5|libsasl2-modules-db|openssl-provider|libc-gconv|gcc-\d|libtirpc-common|debconf|dpkg|tar$"
 )
 _EXCLUDED_FILES = ("./usr/share/doc", "./usr/share/man", "./usr/share/locale", "*/group_replication.so")
+
+_APT_LOCK = threading.Lock()
+"""Lets one thread at a time use the package lists, which all calls of `unpack` share."""
 
 
 class PackageError(Exception):
@@ -130,8 +138,8 @@ def system_mirrors(root: Path = Path("/etc/apt"), environ: Mapping[str, str] = o
 def unpack(suite: str, packages: Sequence[str], bare: Sequence[str], root: Path, progress: Progress) -> None:
     """Unpack `packages` with their dependencies, and `bare` without, from a Debian suite into the directory `root`.
 
-    Temporary files go to `<root>.apt`, which is removed afterwards. Raises PackageError if apt is missing, no mirror is
-    configured, or no mirror has the packages.
+    Downloads go to `<root>.apt`, which is removed afterwards. A process reads each suite's package list only once.
+    Raises PackageError if apt is missing, no mirror is configured, or no mirror has the packages.
     """
     for tool in ("apt-get", "dpkg-deb", "tar"):
         if shutil.which(tool) is None:
@@ -148,16 +156,14 @@ def unpack(suite: str, packages: Sequence[str], bare: Sequence[str], root: Path,
         shutil.rmtree(work, ignore_errors=True)
         shutil.rmtree(root, ignore_errors=True)
         try:
-            apt = _PrivateApt(work, mirror, suite)
-            progress(f"reading the package list of {suite}")
-            apt.run("update")
-            names = [*apt.closure(packages), *bare]
-            progress(f"downloading {len(names)} packages from {suite}")
-            files = apt.download(names)
+            with _APT_LOCK:
+                progress(f"reading the package list of {suite}")
+                apt = _updated_apt(mirror, suite)
+                names = [*apt.closure(packages), *bare]
+                progress(f"downloading {len(names)} packages from {suite}")
+                files = apt.download(names, work)
             progress(f"unpacking {len(files)} packages")
-            root.mkdir(parents=True)
-            for file in files:
-                _extract(file, root)
+            _extract(files, root)
         except _CommandFailed as failure:
             failures.append(f"{mirror.uri}: {failure}")
         else:
@@ -189,7 +195,7 @@ class _PrivateApt:
 
     def __init__(self, work: Path, mirror: AptSource, suite: str) -> None:
         self._work = work
-        for directory in ("lists/partial", "cache/archives/partial", "parts", "debs"):
+        for directory in ("lists/partial", "cache/archives/partial", "parts"):
             (work / directory).mkdir(parents=True)
         (work / "status").touch()
         (work / "sources.list").write_text(f"deb {self._options(mirror)}{mirror.uri} {suite} main\n")
@@ -198,6 +204,9 @@ class _PrivateApt:
             "Dir::State::Lists": work / "lists",
             "Dir::State::status": work / "status",
             "Dir::Cache": work / "cache",
+            # Container images turn this cache off, and then every command parses the package list again.
+            "Dir::Cache::pkgcache": "pkgcache.bin",
+            "Dir::Cache::srcpkgcache": "",
             "Dir::Etc::sourcelist": work / "sources.list",
             "Dir::Etc::sourceparts": work / "parts",
             "Dir::Etc::preferences": work / "parts" / "none",
@@ -236,19 +245,46 @@ class _PrivateApt:
         names = [line.split()[1] for line in output.splitlines() if line.startswith("Inst ")]
         return [name for name in names if not _UNUSED.match(name)]
 
-    def download(self, names: Sequence[str]) -> list[Path]:
-        directory = self._work / "debs"
+    def download(self, names: Sequence[str], directory: Path) -> list[Path]:
+        directory.mkdir(parents=True)
         self.run("download", *names, cwd=directory)
         return sorted(directory.glob("*.deb"))
 
 
-def _extract(package: Path, root: Path) -> None:
-    excludes = [f"--exclude={pattern}" for pattern in _EXCLUDED_FILES]
+@functools.cache
+def _updated_apt(mirror: AptSource, suite: str) -> _PrivateApt:
+    """Return an apt that has the package list of `suite`, in a directory that is removed when this process exits."""
+    work = Path(tempfile.mkdtemp(prefix="kingbus-apt-"))
+    atexit.register(shutil.rmtree, work, ignore_errors=True)
+    apt = _PrivateApt(work, mirror, suite)
+    apt.run("update")
+    return apt
+
+
+def _extract(files: Sequence[Path], root: Path) -> None:
+    """Extract the package files into the new directory `root`."""
+    root.mkdir(parents=True)
     # --keep-directory-symlink: merged-/usr packages ship /lib as a link, older ones as a directory.
-    unpack = ["tar", "-x", "-C", str(root), "--keep-directory-symlink", "--no-same-owner", *excludes]
-    with subprocess.Popen(["dpkg-deb", "--fsys-tarfile", str(package)], stdout=subprocess.PIPE) as archive:
+    command = ["tar", "-x", "-C", str(root), "--keep-directory-symlink", "--no-same-owner"]
+    command += [f"--exclude={pattern}" for pattern in _EXCLUDED_FILES]
+    pool = ThreadPoolExecutor(len(os.sched_getaffinity(0)))
+    try:
+        # Only the decompression is parallel, because the order of the packages decides whether /lib is a link.
+        for archive in pool.map(_decompress, files):
+            _run([*command, "--force-local", "-f", str(archive)])
+            archive.unlink()
+    finally:
+        pool.shutdown(cancel_futures=True)
+
+
+def _decompress(package: Path) -> Path:
+    """Write a package's files to a tar archive beside it, and return that."""
+    archive = package.with_suffix(".tar")
+    with archive.open("wb") as output:
         done = subprocess.run(
-            unpack, stdin=archive.stdout, capture_output=True, text=True, errors="replace", check=False
-        )
-    if archive.returncode != 0 or done.returncode != 0:
+            ["dpkg-deb", "--fsys-tarfile", package], stdout=output, stderr=subprocess.PIPE, text=True, errors="replace",
+            check=False,
+        )  # fmt: skip
+    if done.returncode != 0:
         raise _CommandFailed(f"cannot unpack {package.name}: {done.stderr.strip()[-1000:]}")
+    return archive

@@ -1,4 +1,4 @@
-"""Writes to a source at a steady rate, producing a varied binlog.
+"""Writes to a source at a rate that a replica can follow, producing a varied binlog.
 
 Most transactions are small. Occasionally there is a large one, a rollback, DDL, a write to a non-transactional table, a
 blob or a binlog rotation. Each step also writes the time to ``shop.pulse``, so that replication lag can be read on the
@@ -33,7 +33,20 @@ _SCHEMA = (
     "INSERT INTO shop.pulse VALUES (1, 0)",
 )
 _CUSTOMERS = 200
-_TRANSACTIONS_PER_SECOND = 120
+# In steps per second.
+_LOWEST_RATE = 5.0
+_HIGHEST_RATE = 120.0
+_RATE_INCREASE = 5.0
+
+CURRENT_SECONDS = 0.2
+"""A replica with at most this lag counts as current."""
+
+
+def adapted_rate(rate: float, lag: float) -> float:
+    """Return the next rate: a little higher while the replica is current, and half as high while it is behind."""
+    if lag <= CURRENT_SECONDS:
+        return min(rate + _RATE_INCREASE, _HIGHEST_RATE)
+    return max(rate / 2, _LOWEST_RATE)
 
 
 class Workload:
@@ -43,6 +56,9 @@ class Workload:
         self.rows = 0
         self.transactions = 0
         self.ddl_count = 0
+        self.pulse = 0.0
+        """The newest time that has been committed to ``shop.pulse``."""
+        self._rate = _HIGHEST_RATE
         self._source = source
         self._random = random.Random(1)
         self._started = 0.0
@@ -67,6 +83,10 @@ class Workload:
     def elapsed(self) -> float:
         """Seconds since the start, 0 before it."""
         return time.monotonic() - self._started if self._started else 0.0
+
+    def adapt(self, lag: float) -> None:
+        """Adjust the rate to a replica's lag in seconds. Call this a few times per second."""
+        self._rate = adapted_rate(self._rate, lag)
 
     def stop(self) -> None:
         """Stop after the current step. Re-raises any error of the writing thread."""
@@ -96,7 +116,7 @@ class Workload:
                 for every, action in rare:
                     if step % every == 0:
                         action(cursor)
-                due += 1 / _TRANSACTIONS_PER_SECOND
+                due = max(due + 1 / self._rate, time.monotonic())  # no burst makes up for a slow step
                 self._stopping.wait(max(0.0, due - time.monotonic()))
 
     def _place_order(self, cursor: Cursor) -> None:
@@ -108,8 +128,10 @@ class Workload:
             (customer, f'{{"items": [{self._random.randint(1, 99)}], "note": "größer ✓"}}', total),
         )
         cursor.execute("UPDATE shop.customers SET balance = balance - %s WHERE id = %s", (total, customer))
-        cursor.execute("UPDATE shop.pulse SET at = %s", (time.time(),))
+        now = time.time()
+        cursor.execute("UPDATE shop.pulse SET at = %s", (now,))
         cursor.execute("COMMIT")
+        self.pulse = now
         self._count(rows=3)
 
     def _roll_back(self, cursor: Cursor) -> None:
