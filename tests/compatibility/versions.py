@@ -9,12 +9,12 @@ import subprocess
 import tarfile
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from enum import StrEnum
 from pathlib import Path
 
 import pytest
 from support import tarballs
+from support.forking.client import allow_release
 from support.paths import ROOT
 from support.servers.fixtures import Pool
 from support.servers.nodes import ClusterProcess, NodeProcess
@@ -90,7 +90,8 @@ def released_code(release: str) -> Path:
 
 def released_environment(release: str, base: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the environment in which Python imports the code of `release`."""
-    return {**base, "PYTHONPATH": str(released_code(release))}
+    allow_release(root := released_code(release))
+    return {**base, "PYTHONPATH": str(root)}
 
 
 class VersionedNode(NodeProcess):
@@ -109,15 +110,14 @@ class VersionedNode(NodeProcess):
         return f"<{self.name} ({self.version} code) port={self.port} admin={self.admin_port} {self.directory}>"
 
     def configuration(self) -> dict[str, dict[str, object]]:
-        # With a command prefix, the base class would open the admin API on all addresses. The token makes forwarded
-        # commands carry their proof.
+        # The token makes forwarded commands carry their proof.
         admin: dict[str, object] = {"listen": f"127.0.0.1:{self.admin_port}", "token_file": "token"}
         return super().configuration() | {"admin": admin}
 
-    def launch(self) -> None:
-        prefix = ("env", f"PYTHONPATH={released_code(self.release)}") if self.version is Version.OLD else ()
-        self.place = replace(self.place, command=prefix)
-        super().launch()
+    def _spawn(self, command, environment):
+        if self.version is Version.OLD:
+            environment = released_environment(self.release, environment)
+        return super()._spawn(command, environment)
 
     def check_version(self) -> None:
         """Raise Timeout unless the core process and all its children run the code of `version`."""

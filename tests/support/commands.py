@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import subprocess
-import sys
 
-KINGBUS = (sys.executable, "-m", "kingbus_node.cli")
+from support.forking.client import KINGBUS, through_launcher
 
 
 def run(*command, check=True, stdin=None, text=True, timeout=240, cwd=None, env=None) -> subprocess.CompletedProcess:
@@ -15,7 +15,7 @@ def run(*command, check=True, stdin=None, text=True, timeout=240, cwd=None, env=
     `stdin` and the output are bytes if `text` is false. A `timeout` of None waits for ever.
     """
     done = subprocess.run(
-        command,
+        through_launcher(command, os.environ if env is None else env),
         input=stdin or ("" if text else b""),
         capture_output=True,
         text=text,

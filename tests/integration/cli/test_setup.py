@@ -40,6 +40,7 @@ COMMON = SharedSettings(
 )
 
 
+@pytest.mark.exec_nodes  # it pauses a node by the process id that the shell knows
 def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: Shell, pool: Pool) -> None:
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
     output = shell.run(f"kingbus setup {' '.join(hosts)} {shell.create_account()}")

@@ -14,10 +14,10 @@ from typing import TypeVar
 import pytest
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import Settings, SourceServer, execute
+from kingbus_node.demo.nodes.node_process import Settings, SourceServer
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.releases import ensure
-from support.servers import preloaded
+from support.forking import client as forking
 from support.servers.keys import install_keys
 from support.servers.nodes import ClusterProcess, NodeProcess, Placement
 from support.servers.proxy import CuttingProxy
@@ -43,7 +43,7 @@ class Pool:
     """Servers, nodes and proxies in one directory, with distinct server ids and free ports."""
 
     def __init__(self, directory: Path, *, fork_nodes: bool = False, mysql_options: Options | None = None) -> None:
-        """`fork_nodes` starts nodes faster, see `support.servers.preloaded`. `mysql_options` apply to MySQL 8+."""
+        """`fork_nodes` starts nodes faster, see `support.forking`. `mysql_options` apply to MySQL 8+."""
         self.directory = directory
         self._fork_nodes = fork_nodes
         self._mysql_options = mysql_options or {}
@@ -99,7 +99,7 @@ class Pool:
     def own(self, node: NodeProcess) -> None:
         """Take a node that the test has created. The pool kills it."""
         if self._fork_nodes:
-            node.execute = _fork_or_execute
+            node.execute = forking.fork_or_execute
         self._nodes.append(node)
 
     def proxy(self, target_port: int, host: str = "127.0.0.1") -> CuttingProxy:
@@ -127,8 +127,9 @@ class Pool:
             server.kill()
 
 
-def _fork_or_execute(command, environment, log):
-    return (preloaded.Forked if preloaded.can_fork(command, environment) else execute)(command, environment, log)
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    forking.forks_commands = item.get_closest_marker("exec_nodes") is None
 
 
 def _pool(request: pytest.FixtureRequest, directory: Path) -> Iterator[Pool]:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 from dataclasses import dataclass
-from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
 from support import outputs
+from support.forking.client import program_directories
 from support.servers.chain import Chain
 from support.servers.documents import blocks
 
@@ -36,7 +35,7 @@ class Runbook:
         command = command.replace("--host=db2", f"--host=127.0.0.1 --port={source.port} --user=root")
         command = command.replace("--host=node", f"--host=127.0.0.1 --port={node.port}")
         command = command.replace("--password ", f"--password={REPLICATION_PASSWORD} ")
-        directories = [Path(sys.executable).parent, source.binaries.server.parent, os.environ["PATH"]]
+        directories = [*program_directories(), source.binaries.server.parent, os.environ["PATH"]]
         environment = {
             "PATH": os.pathsep.join(map(str, directories)),
             "HOME": str(source.directory),  # ignore the user's own option files

@@ -8,12 +8,12 @@ import os
 import re
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
 from support.commands import run
+from support.forking.client import program_directories
 
 
 class Shell:
@@ -25,7 +25,7 @@ class Shell:
         self.source = source
         self._scheme = "http"
         self._processes: list[subprocess.Popen[bytes]] = []
-        directories = (Path(sys.executable).parent, source.binaries.binlog.parent, os.environ["PATH"])
+        directories = (*program_directories(), source.binaries.binlog.parent, os.environ["PATH"])
         commands = os.pathsep.join(map(str, directories))
         kept = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         self._environment = {**kept, "PATH": commands, "KINGBUS_ADMIN": f"http://{self.network}1:8080"}
