@@ -19,7 +19,7 @@ from support.servers.compatibility import name_of
 
 from clients.programs import java_tool
 from clients.recipes import USER
-from clients.shop import read_rows
+from clients.shop import MARKER_ID, read_rows
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import ReplicationBroken, status
 
@@ -78,6 +78,10 @@ class Tool:
         path = self._directory / "settings"
         path.write_text(text + self._settings)
         return str(path)
+
+    def marker(self):
+        """Return the value of the marker row in the tool's copy so far, or None."""
+        return self.rows().get("orders", {}).get(MARKER_ID, {}).get("item")
 
     def rows(self):
         """Return the tool's copy so far, by table and id."""
@@ -238,11 +242,19 @@ class SeededReplica:
         done = run("bash", "-ec", command, stdin=stdin, cwd=self._directory, env={**os.environ, "PATH": path})
         assert "ERROR" not in done.stderr  # the client goes on after an error in a file that it reads with `source`
 
+    def marker(self):
+        """Return the value of the marker row. It is polled, so it must not read all rows."""
+        self._check_replication()
+        return self._replica.value(f"SELECT item FROM shop.orders WHERE id = {MARKER_ID}")
+
     def rows(self):
         """Return the replica's rows, by table and id."""
+        self._check_replication()
+        return read_rows(self._replica)
+
+    def _check_replication(self):
         if reason := status(self._replica).broken:
             raise ReplicationBroken(reason)
-        return read_rows(self._replica)
 
     def log_tail(self):
         return repr(status(self._replica))

@@ -16,14 +16,10 @@ def write_marker(source):
     return marker
 
 
-def read_marker(tool):
-    return tool.rows().get("orders", {}).get(MARKER_ID, {}).get("item")
-
-
 def wait_for_copy(tool, source):
     """Wait until the tool has everything that the source has committed."""
     marker = write_marker(source)
-    wait_until(lambda: read_marker(tool) == marker, 180, f"{tool} to catch up", interval=0.3, found=tool.log_tail)
+    wait_until(lambda: tool.marker() == marker, 180, f"{tool} to catch up", interval=0.3, found=tool.log_tail)
 
 
 def start_and_interrupt_snapshot(tool, recipes, source, fault):
@@ -46,7 +42,7 @@ def start(tool, recipes, source, snapshot_fault=None):
         tool.start(recipes)
     # A tool without a snapshot sees only what is written after it has connected.
     wait_until(
-        lambda: write_marker(source) and read_marker(tool), 180, f"{tool} to start", interval=0.5, found=tool.log_tail
+        lambda: write_marker(source) and tool.marker(), 180, f"{tool} to start", interval=0.5, found=tool.log_tail
     )
     wait_for_copy(tool, source)
 

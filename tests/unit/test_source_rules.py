@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import functools
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -72,14 +71,14 @@ def is_boolean(node: ast.expr, flags: set[str]) -> bool:
     return False
 
 
-@functools.cache
-def modules() -> dict[str, ast.Module]:
+def modules() -> Iterator[tuple[str, ast.Module]]:
+    """Parse one module at a time: millions of kept nodes would slow every garbage collection in this process."""
     paths = (path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
-    return {path.relative_to(ROOT).as_posix(): ast.parse(path.read_bytes()) for path in paths}
+    return ((path.relative_to(ROOT).as_posix(), ast.parse(path.read_bytes())) for path in paths)
 
 
 def violations(rule: Rule) -> list[str]:
-    return [f"{path}:{line}" for path, module in modules().items() for line in rule(module)]
+    return [f"{path}:{line}" for path, module in modules() for line in rule(module)]
 
 
 def test_only_dbserver_sends_statements_about_replication_grants_and_sessions():

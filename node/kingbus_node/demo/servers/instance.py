@@ -269,7 +269,7 @@ def data_template(binaries: ServerBinaries) -> Path:
                 initialise(binaries, Path(work), data)
                 for leftover in ("auto.cnf", "binlog.index"):  # auto.cnf: each instance must generate its own UUID
                     (data / leftover).unlink(missing_ok=True)
-                data.rename(template)
+                _copy_tree(data, template)  # later copies skip its holes
     return template
 
 
@@ -318,18 +318,7 @@ def _copy_tree(source: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     partial = target.with_name(target.name + ".partial")
     shutil.rmtree(partial, ignore_errors=True)
-    shutil.copytree(source, partial, copy_function=_copy_sparse)
+    done = subprocess.run(["cp", "-a", "--sparse=always", source, partial], capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        raise ServerFailed(f"cannot copy a data directory: {done.stderr.strip()}")
     partial.rename(target)
-
-
-def _copy_sparse(source: str, target: str) -> None:
-    block = 1 << 18
-    zeros = bytes(block)
-    with Path(source).open("rb") as reader, Path(target).open("wb") as writer:
-        while chunk := reader.read(block):
-            if chunk == zeros[: len(chunk)]:
-                writer.seek(len(chunk), os.SEEK_CUR)
-            else:
-                writer.write(chunk)
-        writer.truncate()
-    shutil.copymode(source, target)
