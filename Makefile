@@ -3,10 +3,12 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 PY := .venv/bin/python
-SOURCES := $(wildcard node operator tests bench scripts/release scripts/site)
+SOURCES := $(wildcard node operator tests bench scripts/release scripts/site scripts/install_locked.py)
 # Parallel test processes: more than the cores, because tests also wait. 0 runs all tests in one process, for a debugger.
 WORKERS := 4
-PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal
+# SHARD=2/4 runs the second quarter of the test files.
+SHARD := 1/1
+PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal --shard=$(SHARD)
 # One more process, for the tests in tests/waiting.txt. WAITING_WORKER= runs them among the others.
 WAITING_WORKER = $(if $(filter-out 0,$(WORKERS)),-n $$(($(WORKERS) + 1)) --waiting-worker)
 # Which threads `make test-races` pauses at random: see tests/support/thread_jitter/sitecustomize.py.
@@ -18,41 +20,24 @@ SEEDS := 100000
 # Many container images set this, which would make every process that a test starts recompile all of Kingbus.
 unexport PYTHONDONTWRITEBYTECODE
 
-##@ Getting started
-
-.PHONY: help
-help: ## list the targets
-	@awk -F ':.*## ' '/^##@ / {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  make %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+##@ Everyday
 
 .PHONY: demo
-demo: venv ## run a source, three nodes and a replica on this machine, and kill the leader (ARGS="--flavor mariadb --check")
+demo: ## run a source, three nodes and a replica on this machine, and kill the leader (ARGS="--flavor mariadb")
+	@scripts/venv demo
 	.venv/bin/kingbus demo $(ARGS)
 
-.PHONY: venv
-venv: ## create .venv with the locked dependencies and an editable install
-	@scripts/venv
+# With ARGS, the selected tests fetch what they need. The first run compiles the tests once, and not in every worker.
+.PHONY: test
+test: WORKERS := 3
+test: venv ## the unit tests, and the main features once on real parts; ARGS="tests/unit -k gtid" selects any tests, WORKERS=0 runs one at a time
+	$(if $(ARGS),,PYTHONPATH=tests $(PY) -m support.tools.fetch --quick)
+	@$(if $(ARGS)$(wildcard tests/unit/__pycache__),,echo "Compiling the tests"; $(PY) -m pytest --part quick --collect-only >/dev/null || true)
+	$(PYTEST) $(or $(ARGS),--part quick)
 
-.PHONY: servers
-servers: venv ## fetch MySQL and MariaDB into a cache directory outside the tree
-	$(PY) -m kingbus_node.demo.servers
-
-.PHONY: programs
-programs: venv ## fetch everything else that tests run (Kubernetes, helm, an S3 server and more) into the same cache
-	PYTHONPATH=tests $(PY) -m support.tools.fetch
-
-.PHONY: site
-site: venv ## build the manual as a site that works offline, in build/site; a broken link fails
-	@.venv/bin/pip --disable-pip-version-check --quiet install --require-hashes -r requirements/site.txt
-	@rm -rf build/site build/doctrees
-	.venv/bin/sphinx-build --quiet --nitpicky --fail-on-warning --conf-dir scripts/site --doctree-dir build/doctrees docs build/site
-	@echo "Open file://$(CURDIR)/build/site/index.html"
-
-.PHONY: clean
-clean: ## remove caches and build products (keeps .venv and the servers)
-	rm -rf build dist .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
-	find . -name __pycache__ -not -path './.venv/*' -prune -exec rm -rf {} +
-
-##@ Checks
+.PHONY: test-unit
+test-unit: venv ## the unit tests, which need no servers
+	$(PYTEST) --slice tests/unit $(ARGS)
 
 .PHONY: lint
 lint: venv ## ruff on all code; mypy --strict and the import layers on node/ and operator/
@@ -66,22 +51,52 @@ format: venv ## apply the fixes and formatting of ruff
 	$(PY) -m ruff check --fix $(SOURCES)
 	$(PY) -m ruff format $(SOURCES)
 
-.PHONY: test-unit
-test-unit: venv ## the unit tests, which need no servers
-	$(PYTEST) --slice tests/unit $(ARGS)
+.PHONY: docs
+docs: venv ## regenerate the reference pages, the expected command output and the Raft scenarios
+	KINGBUS_WRITE_GOLDEN=1 $(PY) -m pytest -q tests/unit/cli tests/unit/admin/test_http_reference.py tests/unit/docs/test_*_reference.py tests/simulation/test_stories.py
 
-# With ARGS, the selected tests fetch what they need.
-.PHONY: test
-test: venv ## the unit tests, and each feature once on real parts; ARGS="tests/unit -k gtid" selects any tests, WORKERS=0 runs one at a time
-	$(if $(ARGS),,PYTHONPATH=tests $(PY) -m support.tools.fetch --quick)
-	$(PYTEST) $(or $(ARGS),--part quick)
+.PHONY: site
+site: ## build the manual as a site that works offline, in build/site; a broken link fails
+	@scripts/venv site
+	@rm -rf build/site build/doctrees
+	.venv/bin/sphinx-build --quiet --nitpicky --fail-on-warning --conf-dir scripts/site --doctree-dir build/doctrees docs build/site
+	@echo "Open file://$(CURDIR)/build/site/index.html"
+
+.PHONY: e2e
+e2e: venv servers ## test on a real Kubernetes: E2E_USE_KUBECONFIG=1, kind, or a local one (root); ARGS="-k drain"
+	PYTHONPATH=tests $(PY) -m e2e.run test $(ARGS)
+
+.PHONY: clean
+clean: ## remove caches and build products (keeps .venv and the servers)
+	rm -rf build dist .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
+	find . -name __pycache__ -not -path './.venv/*' -prune -exec rm -rf {} +
+
+.PHONY: help
+help: ## list the targets
+	@awk -F ':.*## ' '/^##@ / {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  make %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+
+##@ Set-up, which the other targets do when they need it
+
+.PHONY: venv
+venv: ## create .venv with the locked dependencies and an editable install
+	@scripts/venv
+
+.PHONY: servers
+servers: venv ## fetch MySQL and MariaDB into a cache directory outside the tree
+	$(PY) -m kingbus_node.demo.servers
+
+.PHONY: programs
+programs: venv ## fetch everything else that tests run (Kubernetes, helm, an S3 server and more) into the same cache
+	PYTHONPATH=tests $(PY) -m support.tools.fetch
+
+##@ The other tests
 
 .PHONY: test-rest
 test-rest: venv servers programs ## the other tests that CI runs: every fault and special case, on real parts
 	$(PYTEST) $(WAITING_WORKER) --part rest $(ARGS)
 
 .PHONY: test-all
-test-all: venv servers programs ## both of those, with every flavour and size
+test-all: venv servers programs ## `test` and `test-rest`, with every flavour and size
 	$(PYTEST) $(ARGS)
 
 ##@ Tests of one part
@@ -113,10 +128,6 @@ test-image: venv ## build the image with buildah and run it as Kubernetes would 
 .PHONY: test-big
 test-big: venv servers ## send 1 GiB transactions and a file over 4 GiB through a cluster (needs 25 GB of disk)
 	$(PY) -m pytest -s tests/integration/cluster/test_big_transactions.py tests/integration/serve/test_files_beyond_4_gib.py --on-request --timeout=3600 $(ARGS)
-
-.PHONY: e2e
-e2e: venv servers ## test on a real Kubernetes: E2E_USE_KUBECONFIG=1, kind, or a local one (root); ARGS="-k drain"
-	PYTHONPATH=tests $(PY) -m e2e.run test $(ARGS)
 
 .PHONY: e2e-up
 e2e-up: venv ## start a Kubernetes that later runs of `make e2e` reuse
@@ -282,10 +293,6 @@ crds: venv ## regenerate crds/*.yaml from the operator's model
 .PHONY: manifests
 manifests: venv programs ## regenerate the manifests that are copied or rendered from others
 	$(PY) scripts/manifests
-
-.PHONY: docs
-docs: venv ## regenerate the reference pages, the expected command output and the Raft scenarios
-	KINGBUS_WRITE_GOLDEN=1 $(PY) -m pytest -q tests/unit/cli tests/unit/admin/test_http_reference.py tests/unit/docs/test_*_reference.py tests/simulation/test_stories.py
 
 .PHONY: outputs
 outputs: venv servers ## rewrite stale command output in the manual from real runs (ARGS=tests/integration/docs)

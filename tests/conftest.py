@@ -7,6 +7,7 @@ from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from support import outputs
 
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
@@ -24,11 +25,22 @@ pytest_plugins = [
 settings.register_profile(
     "kingbus", deadline=None, max_examples=100, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
 )
+settings.register_profile("slice", settings.get_profile("kingbus"), max_examples=30)
 settings.register_profile("fuzz", settings.get_profile("kingbus"), max_examples=20_000, derandomize=False)
 settings.load_profile("kingbus")
 
 limit_blas_threads()  # for this process and its children
 os.environ.setdefault("GOGC", "400")  # kube-apiserver, etcd and the S3 server use more memory and less CPU time
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--hypothesis-profile"):
+        return
+    if config.getoption("--slice") or config.getoption("--part"):
+        settings.load_profile("slice")
+    # Hypothesis would parse every imported module for constants to try. That takes seconds, and makes a test's
+    # examples depend on which other tests its process has run.
+    pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda _path: False)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -31,7 +31,7 @@ jobs:
         with:
           fetch-depth: 0 # tests run earlier releases from the history
           persist-credentials: false
-      - run: make test-all ARGS="--shard ${{ matrix.shard }}/${{ strategy.job-total }}"
+      - run: make test-all SHARD=${{ matrix.shard }}/${{ strategy.job-total }}
 
   e2e:
     runs-on: ubuntu-24.04 # has Docker, kind and kubectl

@@ -1,6 +1,11 @@
-"""Decides which tests run: the markers `long` and `on_request`, and the two parts that CI runs one after the other."""
+"""Decides which tests run: the markers `long`, `on_request` and `namespaces`, the two parts of CI, and its shards."""
 
 from __future__ import annotations
+
+import argparse
+import os
+import re
+from fnmatch import fnmatchcase
 
 import pytest
 
@@ -13,15 +18,32 @@ def pytest_addoption(parser):
     parser.addoption("--slice", action="store_true", help="leave out what is marked `long`, as CI does")
     parser.addoption("--part", choices=("quick", "rest"), help="of that slice, what quick.txt lists or what it omits")
     parser.addoption("--on-request", action="store_true", help="also run the tests that are marked `on_request`")
+    parser.addoption("--shard", type=parse_shard, default="1/1", metavar="K/N", help="run every Nth file, from the Kth")
+
+
+def parse_shard(text):
+    found = re.fullmatch(r"([0-9]+)/([0-9]+)", text)
+    if not found or not 1 <= int(found[1]) <= int(found[2]):
+        raise argparse.ArgumentTypeError(f"expected K/N with K from 1 to N, such as 2/4, but got {text!r}")
+    return int(found[1]), int(found[2])
+
+
+def files_of_shard(files, number, count):
+    """Return a shard's files. A file stays whole, because its tests may share servers."""
+    return set(sorted(set(files))[number - 1 :: count])
 
 
 def read_entries(path):
-    return [f"tests/{line}" for line in path.read_text().splitlines() if line and not line.startswith("#")]
+    return [f"tests/{line}" for line in path.read_text().splitlines() if line and not line.startswith(("#", "!"))]
+
+
+def read_exclusions(path):
+    return [f"tests/{line[1:]}" for line in path.read_text().splitlines() if line.startswith("!")]
 
 
 def covers(entry, node_id):
     """Return whether `node_id` is the folder, file, test or case `entry`, or is in it."""
-    return node_id == entry or node_id.startswith((f"{entry}/", f"{entry}::", f"{entry}["))
+    return node_id.startswith(entry) and node_id[len(entry) : len(entry) + 1] in ("", "/", ":", "[")
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -30,6 +52,8 @@ def pytest_ignore_collect(collection_path, config):
         return None
     file = str(collection_path.relative_to(ROOT))
     if part == "rest":
+        if any(covers(entry.partition("::")[0], file) for entry in read_exclusions(QUICK)):
+            return None
         return any(covers(entry, file) for entry in read_entries(QUICK)) or None
     return None if any(covers(entry.partition("::")[0], file) for entry in read_entries(QUICK)) else True
 
@@ -42,22 +66,35 @@ def pytest_collection_modifyitems(config, items):
     if part:
         quick = _quick_tests([item for item in items if item not in deselected], check=part == "quick")
         deselected |= quick if part == "rest" else set(items) - quick
+    files = files_of_shard((item.path for item in items if item not in deselected), *config.getoption("--shard"))
+    deselected |= {item for item in items if item.path not in files}
     config.hook.pytest_deselected(items=list(deselected))
     items[:] = [item for item in items if item not in deselected]
 
 
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("namespaces") is not None and os.geteuid() != 0:
+        pytest.skip(f"left out, because it needs root: {item.nodeid}")
+
+
 def _quick_tests(items, *, check):
-    """Return the tests in quick.txt. With `check`, each of its lines must match one."""
-    found = {entry: [item for item in items if covers(entry, item.nodeid)] for entry in read_entries(QUICK)}
+    """Return the tests that quick.txt lists and does not exclude. With `check`, each of its lines must match one."""
+    listed, excluded = read_entries(QUICK), read_exclusions(QUICK)
+    found = {entry: {item for item in items if covers(entry, item.nodeid)} for entry in (*listed, *excluded)}
     if check and (unknown := [entry for entry, matches in found.items() if not matches]):
         raise pytest.UsageError(f"{QUICK.name} lists tests that do not exist, or are long: {', '.join(unknown)}")
-    return {item for matches in found.values() for item in matches}
+    return set().union(*map(found.get, listed)).difference(*map(found.get, excluded))
 
 
 def _long_tests(items):
-    """Return the tests marked `long`. `long(but="mysql")` exempts the case of that name, which must exist."""
+    """Return the tests marked `long`. `long(but="mysql*")` exempts the cases that match, and one must."""
     marks = {item: mark for item in items if (mark := item.get_closest_marker("long")) is not None}
-    kept = {f"{item.nodeid.partition('[')[0]}[{mark.kwargs['but']}]" for item, mark in marks.items() if mark.kwargs}
-    if unknown := kept - {item.nodeid for item in marks}:
-        raise pytest.UsageError(f"long(but=…) names cases that do not exist: {', '.join(sorted(unknown))}")
-    return {item for item in marks if item.nodeid not in kept}
+    patterns = {item: mark.kwargs["but"] for item, mark in marks.items() if mark.kwargs}
+    kept = {item for item, pattern in patterns.items() if fnmatchcase(item.name.partition("[")[2][:-1], pattern)}
+    if unknown := set(map(_function_of, patterns)) - set(map(_function_of, kept)):
+        raise pytest.UsageError(f"long(but=…) matches no case of {', '.join(sorted(unknown))}")
+    return marks.keys() - kept
+
+
+def _function_of(item):
+    return item.nodeid.partition("[")[0]

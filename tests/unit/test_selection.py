@@ -1,11 +1,17 @@
-"""The two parts of CI: an entry of quick.txt takes its own tests and no others."""
+"""The choice of tests: the entries of quick.txt, the shards, and runs without root."""
 
 from __future__ import annotations
 
+import argparse
+import os
+from types import SimpleNamespace
+
 import pytest
+from support import selection
+from support.commands import run
 from support.paths import ROOT
 from support.scheduling import WAITING
-from support.selection import covers, read_entries
+from support.selection import covers, files_of_shard, parse_shard, read_entries
 
 
 @pytest.mark.parametrize(
@@ -28,3 +34,32 @@ def test_waiting_list_names_tests_that_exist():
     for entry in read_entries(WAITING):
         file, _, name = entry.partition("::")
         assert f"def {name or 'test_'}" in (ROOT / file).read_text(), entry
+
+
+@pytest.mark.parametrize("count", [1, 2, 7, 12])
+def test_each_file_is_in_exactly_one_shard(count):
+    files = [f"test_{number}.py" for number in range(10)]
+    shards = [files_of_shard(files * 2, number, count) for number in range(1, count + 1)]
+    assert sorted(file for shard in shards for file in shard) == files
+    assert max(map(len, shards)) - min(map(len, shards)) <= 1
+
+
+@pytest.mark.parametrize("shard", ["0/4", "5/4", "2", "1/0", "a/b", "1/2/3"])
+def test_invalid_shard_is_refused_before_any_work(shard):
+    with pytest.raises(argparse.ArgumentTypeError):
+        parse_shard(shard)
+    done = run(ROOT / ".ci" / "run", shard, check=False, timeout=30)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "usage: .ci/run [K/N]" in done.stderr
+
+
+def test_only_a_run_without_root_leaves_a_test_out_and_names_it(monkeypatch):
+    item = SimpleNamespace(nodeid="test_a.py::test_mount", get_closest_marker={"namespaces": True}.get)
+    left_out = {}
+    for user in (0, 1000):
+        monkeypatch.setattr(os, "geteuid", lambda user=user: user)
+        try:
+            selection.pytest_runtest_setup(item)
+        except pytest.skip.Exception as skipped:
+            left_out[user] = skipped.msg
+    assert left_out == {1000: "left out, because it needs root: test_a.py::test_mount"}

@@ -6,7 +6,6 @@ are full, they still serve replicas, and a purge frees space.
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -37,7 +36,6 @@ SETTINGS: Settings = {
 @contextmanager
 def on_a_small_disk(node: NodeProcess, copy: Path | None = None, size: int = SMALL) -> Iterator[None]:
     """Restart the node on its own small file system, with the data in `copy` if that is given."""
-    assert os.geteuid() == 0, "file systems can be mounted by root only: run as root, or leave out -m 'not namespaces'"
     node.kill()
     aside = node.directory / "aside"
     node.data.rename(aside)

@@ -48,10 +48,7 @@ class Sites:
 
     def __enter__(self) -> Self:
         if os.geteuid() != 0:
-            raise NamespacesNotAllowedError(
-                "network namespaces can be made by root only: run as root, or leave these tests out with"
-                " -m 'not namespaces' and know that partitions were not tested"
-            )
+            raise NamespacesNotAllowedError("only root can create network namespaces")
         with self._undo:
             self._build()
             self._undo = self._undo.pop_all()

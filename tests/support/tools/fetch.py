@@ -20,7 +20,7 @@ def fetch_quick() -> None:
     """Fetch what the tests in quick.txt need and the cache lacks. Raises ToolMissing or ServerMissing."""
     for name in SOURCE.values():
         data_template(releases.ensure(name, print))
-    for fetch in (binaries.ensure, helm.ensure, object_store.program):
+    for fetch in (binaries.ensure, helm.ensure):
         fetch()
 
 
@@ -30,6 +30,7 @@ def fetch_all() -> None:
     for name in releases.RELEASES:
         data_template(releases.ensure(name, print))
     for fetch in (
+        object_store.program,
         minio.program,
         azurite.command,
         prometheus.ensure,

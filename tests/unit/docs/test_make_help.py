@@ -16,6 +16,8 @@ def test_help_lists_every_target():
     printed = subprocess.run(["make", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     assert re.findall(r"^  make (\S+)", printed, re.MULTILINE) == targets
     assert {"e2e", "test-unit", "test-kills"} <= set(targets)
+    everyday = printed.partition("Everyday\n")[2].partition("\n\n")[0]
+    assert re.findall(r"^  make (\S+)", everyday, re.MULTILINE) == targets[:10]
 
 
 IMPORT_AS_WITH_M = """
