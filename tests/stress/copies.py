@@ -25,6 +25,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
+from support.forking.client import through_launcher
 from support.random_data.dice import TRAITS, install_named_zone
 from support.random_data.objects import ACCOUNT_HOST
 from support.random_data.oracle import SYSTEM_SCHEMAS, Aspect, Contents, Subject, differences, read_contents
@@ -74,6 +75,7 @@ class Copies:
         archive = {"url": f"file://{directory}/bucket", "interval": "100ms"}
         self._node = pool.node(self._source, {"archive": archive})
         self._dba = Dba(directory / "dba", self._copy.binaries, archive)
+        self._dba.program = through_launcher(self._dba.program)
 
     def check(self, seed: int, only: Collection[int] = ()) -> str:
         """Check the properties for a seed, or `only` for some parts of it. Return a summary, or raise Failure."""

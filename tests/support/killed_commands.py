@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import random
 import signal
@@ -13,6 +14,7 @@ from contextlib import suppress
 
 from kingbus_node.demo.dba import Dba
 from kingbus_node.demo.waiting import wait_until
+from support.forking.client import through_launcher
 
 _TIMEOUT = 120
 
@@ -22,7 +24,9 @@ class Commands:
 
     def __init__(self, dba: Dba, rng: random.Random, kills: Sequence[int]) -> None:
         """`kills` are the numbers from which each command draws how often it is killed."""
-        self._dba = dba
+        self._dba = copy.copy(dba)
+        if not any(kills):  # the children of a killed command must run on, and those of a fork would end with it
+            self._dba.program = through_launcher(dba.program)
         self._rng = rng
         self._kills = kills
         self._longest: dict[str, float] = {}

@@ -34,6 +34,7 @@ class Dba:
         (directory / "my.cnf").touch(mode=0o600)
         (directory / "my.cnf").write_text("[client]\nuser = root\n")
         self.directory = directory
+        self.program: Sequence[str] = (sys.executable, "-m", "kingbus_node.cli")
         self._environment = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         self._environment["PATH"] = os.pathsep.join([str(binaries.dump.parent), *os.get_exec_path()])
         self._environment["TMPDIR"] = str(directory)  # a killed command cannot delete its temporary files
@@ -41,7 +42,7 @@ class Dba:
     def start(self, arguments: Sequence[str], stdout: int | IO[str], stderr: int | IO[str]) -> subprocess.Popen[str]:
         """Start ``kingbus`` with `arguments`, in a process group of its own."""
         return subprocess.Popen(
-            [sys.executable, "-m", "kingbus_node.cli", *arguments], cwd=self.directory, env=self._environment,
+            [*self.program, *arguments], cwd=self.directory, env=self._environment,
             stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True, start_new_session=True,
         )  # fmt: skip
 

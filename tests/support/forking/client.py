@@ -72,7 +72,7 @@ def _start_server(environment):
     return directory
 
 
-def through_launcher(command, environment):
+def through_launcher(command, environment=os.environ):
     """Return a command that does the same as `command`, by a fork if that is the CLI."""
     directory = _find_server(command, environment) if forks_commands else None
     return command if directory is None else [directory / "kingbus", *command[len(KINGBUS) :]]

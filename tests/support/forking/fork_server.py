@@ -133,7 +133,7 @@ def run_module(arguments):
 
 
 def fork_children(modules):
-    """Fork before the node has threads, and give each fork to the `subprocess.Popen` that would start its module."""
+    """Fork before there are threads, and give each fork to the `subprocess.Popen` that would start its module."""
     spares = {}
     for module in modules:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -165,17 +165,19 @@ def fork_children(modules):
 def _await_start(module, channel):
     with channel:
         message, descriptors, _, _ = socket.recv_fds(channel, 1024, 16)
-    if not message:  # the node has ended
+    if not message:  # the parent has ended
         os._exit(0)
     renumber(descriptors, marshal.loads(message))
     run_module([module])
 
 
 def children_of(arguments):
-    """Return the modules that a command starts as child processes. Tests count those, so none may stay unused."""
-    if arguments[1:3] != ["node", "--config"] or "kingbus_node.util.children" not in sys.modules:
+    """Return the modules that a command starts as child processes. Tests count a node's, so it must use them all."""
+    if "kingbus_node.util.children" not in sys.modules:  # the first releases start them in another way
         return ()
-    if not (config := Path(arguments[-1])).is_file():
+    if arguments[1:2] == ["restore"] or arguments[1:3] == ["backup", "verify"]:
+        return _CHILDREN[:1]
+    if arguments[1:3] != ["node", "--config"] or not (config := Path(arguments[-1])).is_file():
         return ()
     return _CHILDREN if b"\narchive:" in b"\n" + config.read_bytes() else _CHILDREN[:1]
 

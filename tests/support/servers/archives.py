@@ -13,6 +13,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import caught_up, executed_gtids, status
 from kingbus_node.demo.waiting import wait_until
 from support.commands import KINGBUS, run
+from support.forking.client import through_launcher
 from support.servers.nodes import NodeProcess
 
 TINY_STORAGE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_free_bytes": 0}
@@ -76,7 +77,7 @@ def verify_archive(node: NodeProcess) -> subprocess.CompletedProcess[str]:
 def restoring(node: NodeProcess, log: Path, *arguments: str) -> Iterator[int]:
     """Run ``kingbus restore`` inside the context, and yield the port that it serves on."""
     port = ReservedPort()
-    command = [*KINGBUS, "restore", "--config", str(node.directory / "kingbus.yaml")]
+    command = [*through_launcher(KINGBUS), "restore", "--config", str(node.directory / "kingbus.yaml")]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [*command, "--listen", f"127.0.0.1:{port.number}", *arguments], stdout=output, stderr=output
