@@ -55,6 +55,7 @@ def test_library_reads_by_file_and_position_under_load(
 
 @every_release
 @every_reader
+@pytest.mark.long(but="python-mysql-8.4")
 def test_library_resumes_by_gtid(reader: str, release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     """Reads up to a marker, then resumes after more writes from the GTIDs that the source had at the marker."""
     chain, program = chains(release), READERS[reader]()
@@ -84,6 +85,7 @@ def _knows_no_gtids(reader: str, chain: Chain) -> bool:
 
 @every_reader
 @pytest.mark.parametrize("release", RELEASES[:2])
+@pytest.mark.long(but="mariadb-10.11-python")
 def test_library_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     chain, program = chains(release), READERS[reader]()
     marker = f"tls {reader}"

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from datetime import timedelta
 
+import pytest
 from support.kube.api import Namespace, eventually, minimal_cluster, with_field
 from support.kube.fake_controllers import delete_now, kubelet, set_phase, statefulset_controller
 from support.kube.harness import HEALTHY_PDB, Harness, new_harness
@@ -61,6 +62,7 @@ async def run_rounds(it: Harness, rounds: int) -> None:
         await it.admin.merge_patch("PodDisruptionBudget", it.namespace.name, "orders/status", budget)
 
 
+@pytest.mark.long
 def test_denied_volume_expansion_does_not_block_replacement(namespace: Namespace) -> None:
     async def scenario() -> None:
         async with new_harness(namespace) as it:
@@ -88,6 +90,7 @@ def test_denied_volume_expansion_does_not_block_replacement(namespace: Namespace
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_denied_volume_deletion_does_not_block_other_changes(namespace: Namespace) -> None:
     async def scenario() -> None:
         body = with_field(minimal_cluster(replicas=5), "spec.storage.reclaim", "Delete")

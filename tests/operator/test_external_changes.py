@@ -76,6 +76,7 @@ async def until_mirrored(it: Harness, *, wanted: bool) -> None:
     await eventually(is_so)
 
 
+@pytest.mark.long
 def test_image_rewritten_on_admission_does_not_block_scaling(namespace: Namespace) -> None:
     async def scenario() -> None:
         async with new_harness(namespace, 1) as it:
@@ -127,6 +128,7 @@ def test_container_added_by_another_writer_is_reported(namespace: Namespace) -> 
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_added_env_variable_is_reported_and_scaling_continues(namespace: Namespace) -> None:
     """`kubectl set env` adds variables, and so do tools that restart pods when a Secret changes."""
 
@@ -147,6 +149,7 @@ def test_added_env_variable_is_reported_and_scaling_continues(namespace: Namespa
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_conflicting_operators_back_off_and_are_reported(namespace: Namespace) -> None:
     """Two Helm releases with different images both watch all namespaces."""
 
@@ -169,6 +172,7 @@ def test_conflicting_operators_back_off_and_are_reported(namespace: Namespace) -
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_mutated_objects_are_not_reapplied_while_paused(namespace: Namespace) -> None:
     """A paused cluster may have been scaled to zero on purpose."""
 
@@ -189,6 +193,7 @@ def test_mutated_objects_are_not_reapplied_while_paused(namespace: Namespace) ->
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_repeatedly_removed_annotation_is_reported(namespace: Namespace) -> None:
     """Some tools strip annotations that they do not know."""
 

@@ -63,6 +63,7 @@ def _quietly(call: Callable[[], Json | None]) -> Json | None:
         return None
 
 
+@pytest.mark.long
 def test_standby_operator_takes_over_and_survives_api_server_restart(
     own_plane: ControlPlane, operators: dict[str, subprocess.Popen[bytes]]
 ) -> None:

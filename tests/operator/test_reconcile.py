@@ -83,7 +83,7 @@ def test_operator_upgrade_waits_for_approval_but_scaling_does_not(namespace: Nam
 
 @pytest.mark.parametrize("pinned", [None, "registry.example.com/kingbus:0.2.0"])
 @pytest.mark.parametrize("deleted", [False, True])
-@pytest.mark.long(but="False-registry.example.com/kingbus:0.2.0")
+@pytest.mark.long
 def test_pods_are_not_restarted_while_update_awaits_approval(
     namespace: Namespace, monkeypatch: pytest.MonkeyPatch, deleted: bool, pinned: str | None
 ) -> None:
@@ -141,6 +141,7 @@ def test_rejected_statefulset_change_leaves_config_unchanged(namespace: Namespac
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_configmap_is_recreated_while_statefulset_is_rejected(namespace: Namespace) -> None:
     async def scenario() -> None:
         async with new_harness(namespace) as it:
@@ -174,6 +175,7 @@ def test_repeated_api_timeouts_are_reported_as_degraded(namespace: Namespace, mo
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_rejected_statefulset_does_not_block_certificates_or_users(namespace: Namespace) -> None:
     async def scenario() -> None:
         users = [{"name": "dba", "privileges": ["BINLOG ADMIN"]}]
@@ -598,6 +600,7 @@ async def served(api: Api, namespace: str) -> bool:
         ({"limits": {"memory": "1Gi"}, "requests": {"memory": "2Gi"}}, "must be less than or equal to memory limit"),
     ],
 )
+@pytest.mark.long(but="wrong_resources0*")
 def test_rejected_statefulset_is_reported_and_routing_continues(
     wrong_resources: Json, told: str, namespace: Namespace
 ) -> None:
@@ -633,6 +636,7 @@ def test_rejected_statefulset_is_reported_and_routing_continues(
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_rejected_service_does_not_block_pods(namespace: Namespace) -> None:
     """An invalid annotation stands in for causes such as a load balancer quota."""
     wrong = with_field(minimal_cluster(), "spec.services", {"replicas": {"annotations": {"not a name": "x"}}})
@@ -706,6 +710,7 @@ def test_foreign_ips_and_ports_are_removed_from_leader_service(namespace: Namesp
         ({"username": "", "password": "x"}, "SourceCredentialsKeyMissing", "Secret orders-source has no key username"),
     ],
 )
+@pytest.mark.long(but="None-*")
 def test_degraded_condition_names_missing_secret_or_key(
     namespace: Namespace, content: dict[str, str] | None, reason: str, words: str
 ) -> None:

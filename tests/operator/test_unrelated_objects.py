@@ -18,6 +18,7 @@ from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig
 
 
+@pytest.mark.long
 def test_unrelated_services_do_not_inflate_operator_memory(
     account: Configuration, namespace: Namespace, tmp_path: Path
 ) -> None:

@@ -23,6 +23,7 @@ UNIT = ROOT / "deploy/systemd/kingbus.service"
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_installed_wheel_runs_node_with_systemd_unit_command(tmp_path: Path) -> None:
     places = {"/opt/kingbus": f"{tmp_path}/opt", "/usr/local/bin": f"{tmp_path}/bin", "/etc/kingbus": f"{tmp_path}/etc"}
 

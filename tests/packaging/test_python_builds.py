@@ -51,6 +51,7 @@ def missing_in(python, names):
 
 
 @pytest.mark.parametrize("version", conda_python.VERSIONS)
+@pytest.mark.long(but="3.14")
 def test_conda_python_has_every_standard_name_that_kingbus_uses(version):
     python = conda_python.ensure(version)
     example = "import os\nfrom signal import pidfd_send_signal\nos.memfd_create(os.getcwd())"

@@ -32,6 +32,7 @@ def test_every_alert_has_a_firing_test() -> None:
     assert [name for rule in alerts() if f'alertname="{(name := rule["alert"])}"' not in expected] == []
 
 
+@pytest.mark.long
 def test_rule_tests_fail_if_an_alert_never_fires(tmp_path: Path) -> None:
     for name in (*FILES, "rules_test.yaml"):
         (tmp_path / name).write_text((MONITORING / name).read_text().replace("quorum{job=~", "quorums{job=~"))

@@ -151,6 +151,7 @@ def test_denied_write_names_the_role(azurite, google):
         assert (error_code(error.__cause__), role in str(error)) == (code, True)
 
 
+@pytest.mark.long
 def test_node_uploads_to_azure_and_serves_a_replica_from_it(azurite, pool):
     settings = {"archive": azurite.settings(url="az://binlogs/served"), "storage": TINY_STORAGE}
     chain = Chain.start(pool, Flavor.MARIADB, settings=settings)

@@ -161,6 +161,7 @@ def start_empty(node):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     settings = {"archive": minio.settings(url="s3://binlogs/life"), "storage": {"segment_bytes": "64KiB"}}
     chain = Chain.start(pool, Flavor.MYSQL, settings=settings)

@@ -232,6 +232,7 @@ def test_cluster_copy_reports_conflict_and_overwrites_nothing(pool: Pool, store:
     assert verify_archive(chain.node).returncode == 0
 
 
+@pytest.mark.long
 def test_200_concurrent_dumps_fetch_each_object_once(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
     archive = store.settings(gate.port, url="s3://binlogs/crowd")
     chain = with_history(pool, Flavor.MYSQL, archive)
@@ -314,7 +315,7 @@ def test_hung_store_and_invalid_endpoint_are_reported(pool: Pool, tmp_path: Path
 
 
 @pytest.mark.parametrize("way", ["copy", "snapshot"])
-@pytest.mark.long(but="snapshot")
+@pytest.mark.long
 def test_rebuilt_node_lists_all_binlogs_during_store_outage(
     pool: Pool, store: ObjectStore, gate: S3Proxy, way: str
 ) -> None:
@@ -351,7 +352,7 @@ def test_rebuilt_node_lists_all_binlogs_during_store_outage(
     assert_files_equal(chain)
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
     pool: Pool, store: ObjectStore, gate: S3Proxy, flavor: Flavor
 ) -> None:

@@ -23,6 +23,7 @@ def aged(module_pool):
     return lambda **options: closing(AgedSite(origin, sample, **options))
 
 
+@pytest.mark.long
 def test_generated_archive_verifies_and_restores(aged, module_pool):
     with aged(files=3, backups=1, parts=3, on_disk=True) as site:
         assert "no problems" in site.on_archive("archive", "verify").output
@@ -30,6 +31,7 @@ def test_generated_archive_verifies_and_restores(aged, module_pool):
         assert executed_gtids(server) == site.archive.gtids_at(site.archive.end)
 
 
+@pytest.mark.long
 def test_requests_of_a_plan_a_backup_and_a_search_do_not_grow_with_age(aged, module_pool):
     empty = module_pool.server(RELEASE)
 
@@ -49,6 +51,7 @@ def test_requests_of_a_plan_a_backup_and_a_search_do_not_grow_with_age(aged, mod
     assert all(year[name] <= min(200, 2 * tenth[name]) for name in year), (tenth, year)
 
 
+@pytest.mark.long
 def test_node_from_an_old_archive_downloads_only_what_a_job_reads(aged, tmp_path):
     with aged(files=1200, backups=1) as site:
         archive = site.archive

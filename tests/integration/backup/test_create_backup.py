@@ -390,6 +390,7 @@ def test_status_metrics_and_verify_show_the_backup(site: Site) -> None:
     assert f"Backup {made['id']} restores any time from" in verified.stdout
 
 
+@pytest.mark.long
 def test_mariadb_backup_is_stored_fetched_and_rolled_forward(site: Site, pool: Pool) -> None:
     tool, mbstream = mariadb_backup.ensure()
     command = f"{tool} --no-defaults --backup --stream=xbstream --host=127.0.0.1 --port={site.source.port} --user=root"

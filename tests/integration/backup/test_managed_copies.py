@@ -156,6 +156,7 @@ def busy(site: Site, server: Server | None = None):
 
 
 @on(*SITES)
+@pytest.mark.long(but="rds")
 def test_backup_under_writes_restores_into_a_stock_server(site: Site, pool: Pool) -> None:
     create = ["backup", "create", "--from", site.endpoint.address, "--config", site.config, "-o", "json"]
     with busy(site) as passes:
@@ -178,6 +179,7 @@ def test_backup_under_writes_restores_into_a_stock_server(site: Site, pool: Pool
 
 
 @on("rds", "rds-without-gtids", "rds-mariadb", "rds-5.7", long=[*LONG, "rds-mariadb"])
+@pytest.mark.long
 def test_replica_under_writes_is_equal_and_is_a_donor_when_stopped(site: Site, pool: Pool) -> None:
     server = site.new_server(pool, 72)
     with busy(site):
@@ -209,6 +211,7 @@ def test_replica_under_writes_is_equal_and_is_a_donor_when_stopped(site: Site, p
 
 
 @on("rds", "rds-mariadb")
+@pytest.mark.long(but="rds")
 def test_dump_starts_although_transactions_on_a_table_always_overlap(site: Site) -> None:
     slow = ("BEGIN", VISIT, "DO SLEEP(0.01 + RAND() / 50)", "COMMIT")
     before = site.source.value("SELECT COUNT(*) FROM shop.visits")

@@ -127,6 +127,7 @@ def test_local_accounts_may_differ_between_backups_of_two_servers(site: Site, po
 
 
 @ON_EACH
+@pytest.mark.long(but="mariadb")
 def test_one_backup_and_then_the_chain_are_verified_on_the_same_server(site: Site) -> None:
     first = site.back_up()
     with mock.patch.object(fill, "load_dump", wraps=fill.load_dump) as load:

@@ -158,6 +158,7 @@ def test_finds_the_gtid_of_a_mistaken_delete(searched):
     assert searched.search("--table", "shop.order_") == []
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_row_counts_equal_those_of_mysqlbinlog(searched):
     source, (compress, undo) = searched.chain.source, searched.compression()
     searched.sql(
@@ -372,6 +373,7 @@ def test_column_is_found_in_compressed_events_and_in_the_archive(searched, tmp_p
     assert summary(found) == [("cols.t", "update", 1)]
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_closed_pipe_ends_quietly(searched):
     searched.sql("CREATE DATABASE piped", "CREATE TABLE piped.t (t LONGTEXT)")
     searched.sql(*["INSERT INTO piped.t VALUES (REPEAT('x', 100000))"] * 20)

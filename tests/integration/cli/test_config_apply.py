@@ -27,6 +27,7 @@ def append(path: Path, text: str) -> None:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_one_edit_reaches_three_hosts_and_restarts_only_if_it_must(shell: Shell) -> None:
     reader, cluster = install(shell, nodes=3), shell.directory / "cluster"
     shared, etc = cluster / "kingbus.yaml", [machine(shell, number) / "etc" for number in (1, 2, 3)]

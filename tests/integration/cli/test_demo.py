@@ -63,7 +63,7 @@ def test_demo_ends_with_equal_tables_and_exit_code_0(flavor: Flavor, tmp_path: P
 
 
 @pytest.mark.parametrize("flavor", list(Flavor))
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_restore_demo_undoes_a_delete_and_restores_a_dropped_table(flavor: Flavor, tmp_path: Path) -> None:
     with start(flavor, tmp_path, "--restore", "--seconds", "1") as demo:
         output, _ = demo.communicate(timeout=240)
@@ -75,7 +75,7 @@ def test_restore_demo_undoes_a_delete_and_restores_a_dropped_table(flavor: Flavo
 
 
 @pytest.mark.parametrize("flavor", list(Flavor))
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_failover_demo_ends_with_the_former_source_as_a_replica(flavor: Flavor, tmp_path: Path) -> None:
     with start(flavor, tmp_path, "--failover", "--seconds", "1") as demo:
         output, _ = demo.communicate(timeout=240)
@@ -91,7 +91,7 @@ def test_failover_demo_ends_with_the_former_source_as_a_replica(flavor: Flavor, 
     [(signal.SIGINT, "now replicating"), (signal.SIGTERM, "now replicating"), (signal.SIGINT, "starting 3 Kingbus")],
     ids=["2", "15", "starting"],
 )
-@pytest.mark.long(but="15")
+@pytest.mark.long
 def test_an_interrupted_demo_leaves_nothing_behind(number: signal.Signals, step: str, tmp_path: Path) -> None:
     with start(Flavor.MARIADB, tmp_path, "--check", "--seconds", "60") as demo:
         assert demo.stdout is not None

@@ -46,7 +46,7 @@ def test_replicas_converge_after_leader_kill(shared: ClusterChain, replicas: lis
     shared.converge(*replicas)
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_replicas_converge_after_follower_kill(shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(2):

@@ -38,6 +38,7 @@ def term(node: NodeProcess) -> int:
     return int(str(node.status(local=True)["term"]))
 
 
+@pytest.mark.long
 def test_leader_measures_round_trips_and_records_witness(apart: ClusterChain) -> None:
     near = apart.cluster.nodes[0]
 
@@ -57,6 +58,7 @@ def test_leader_measures_round_trips_and_records_witness(apart: ClusterChain) ->
     )
 
 
+@pytest.mark.long
 def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: ClusterChain) -> None:
     took: list[float] = []
 
@@ -69,6 +71,7 @@ def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: ClusterChain) -> 
     assert ROUND_TRIPS["near", "next"] <= min(took)
 
 
+@pytest.mark.long
 def test_catch_up_fills_the_link_without_an_election(apart: ClusterChain, sites: Sites) -> None:
     near = apart.cluster.nodes[0]
     wait_until(lambda: apart.cluster.leader() is near, TIMEOUT, "the preferred site to lead", found=near.log_tail)
@@ -80,6 +83,7 @@ def test_catch_up_fills_the_link_without_an_election(apart: ClusterChain, sites:
     assert (now["role"], now["term"]) == ("leader", before), "lost packets are no reason to elect another leader"
 
 
+@pytest.mark.long
 def test_next_site_leads_until_preferred_site_returns(apart: ClusterChain) -> None:
     near, following, _ = apart.cluster.nodes
     replicas = [apart.replica(node) for node in apart.cluster.nodes]

@@ -89,6 +89,7 @@ def gone(pids: list[int]) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.long(but="15")
 def test_signal_exits_with_code_0_and_leaves_no_process(node: NodeProcess, number: signal.Signals) -> None:
     node.start(ready=False)
     processes = [node.pid, *children(node.pid)]
@@ -146,6 +147,7 @@ def test_a_second_node_on_the_same_data_is_refused(node: NodeProcess, make: Make
 
 
 @pytest.mark.parametrize("section", ["serve", "admin"])
+@pytest.mark.long(but="serve")
 def test_port_in_use_is_reported_without_traceback(section: str, make: Make) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"

@@ -26,6 +26,7 @@ def stage(pool: Pool, tmp_path: Path) -> Iterator[ObservedLeader]:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_readers_do_not_load_core_or_delay_heartbeats(stage: ObservedLeader) -> None:
     """The core, which sends the heartbeats, uses little of the CPU time that serving takes.
 

@@ -105,6 +105,7 @@ def test_six_commands_protect_stock_servers(site: Site):
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", ["mysql-8.4"])
+@pytest.mark.long
 def test_failover_tasks_work_on_one_cluster(site: Site):
     protect(site)
     db1, db2 = site.servers["db1"], site.servers["db2"]
@@ -220,7 +221,7 @@ def turn_failover_off(site: Site) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
-@pytest.mark.long(but="mariadb-10.11")
+@pytest.mark.long
 def test_failover_is_added_to_a_running_cluster(site: Site):
     source = site.servers["db1"]
     page = "docs/tasks/set-up-a-cluster.md"

@@ -95,7 +95,7 @@ def test_backup_pages(pool: Pool, store: ObjectStore) -> None:
         assert sorted(file.name for file in shop.node.directory.glob("backup/binlog.*")) == shop.source.binary_logs()
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_recipes_for_a_time_a_skipped_transaction_and_an_own_dump(accident: Accident) -> None:
     reader, new = accident.reader, accident.new
     reader.words |= {"2026-12-15 14:03:07": accident.time, "BAD_GTID": accident.mistake}
@@ -118,7 +118,7 @@ def test_recipes_for_a_time_a_skipped_transaction_and_an_own_dump(accident: Acci
     assert contents(new) == contents(accident.source)
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_table_is_restored_and_its_dropped_column_filled(accident: Accident) -> None:
     reader, source = accident.reader, accident.source
     accident.order("größer ✓", "deleted")

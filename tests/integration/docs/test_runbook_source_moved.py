@@ -16,7 +16,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_runbook_recovers_from_promotion_restore_reset_and_loss(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(pool, flavor)
     runbook = Runbook(chain, chain.replica())

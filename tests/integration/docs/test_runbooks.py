@@ -60,7 +60,7 @@ def test_blocks_stop_at_first_failed_command(page: str, tmp_path: Path) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("shell", Flavor, ids=str, indirect=True)
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_cluster_tasks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
     db1, db2, db3 = shell.source, *(pool.server(SOURCE[shell.source.flavor]) for _ in range(2))
     reader = Reader(shell, db1=db1, db2=db2, db3=db3)

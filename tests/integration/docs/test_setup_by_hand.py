@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from support.servers.documents import blocks
 from support.servers.reader import Reader
 from support.servers.shell import Shell
@@ -11,6 +12,7 @@ from support.servers.shell import Shell
 PAGE = "docs/tasks/set-up-a-cluster-by-hand.md"
 
 
+@pytest.mark.long
 def test_cluster_is_set_up_by_hand(shell: Shell) -> None:
     """`ssh` and `scp` act on one local directory per host. Everything else runs as documented."""
     reader = Reader(shell, db1=shell.source)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from support.servers.documents import blocks
 from support.servers.shell import Shell
 
@@ -16,6 +17,7 @@ def own_addresses(shell: Shell) -> str:
     return f"export KINGBUS_ADMIN__LISTEN={shell.network}1:8080 KINGBUS_SERVE__LISTEN={shell.network}1:3308\n"
 
 
+@pytest.mark.long
 def test_bootstrap_three_nodes(shell: Shell) -> None:
     grow, _, bootstrap = blocks(TUTORIAL, "## Grow to three nodes")
     grow = own_addresses(shell) + grow

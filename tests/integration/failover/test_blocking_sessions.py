@@ -22,6 +22,7 @@ LIMIT = 20
     ("release", "switchover"),
     [(MYSQL, False), (MARIADB, True), pytest.param(MYSQL, True, marks=pytest.mark.long)],
 )
+@pytest.mark.long(but="mysql-8.4-False")
 def test_reader_that_blocks_the_applier_is_named_and_only_a_failover_kills_it(begin, release, switchover):
     stage = with_table(begin(release, nodes=1, options={"performance-schema": "ON"} if release == MYSQL else {}))
     source, candidate = roles(stage)

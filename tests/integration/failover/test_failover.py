@@ -94,6 +94,7 @@ def test_failover_waits_longer_while_candidate_reaches_source(begin: Callable[..
     assert stage.wait_source() is source
 
 
+@pytest.mark.long
 def test_failover_waits_longer_when_the_accounts_are_locked(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     stage = begin(mysql, mode="automatic", failover={"stalled_after": "1h"})
     source = stage.servers[0]
@@ -277,7 +278,7 @@ def promote_until(condition: Callable[[], bool], stage: FailoverEnv, node: objec
 
 
 @pytest.mark.parametrize("guard", ["begins closed", "closed before SIGTERM", "together", "nobody else may read"])
-@pytest.mark.long(but="closed before SIGTERM")
+@pytest.mark.long
 def test_each_guard_is_needed(begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, guard: str) -> None:
     """Without the guard, commits that clients saw succeed are lost. This shows that the ledger detects loss."""
     if guard == "together":
@@ -375,6 +376,7 @@ def test_unrelated_server_is_left_unchanged(begin: Callable[..., FailoverEnv], p
     assert unrelated.sql("SELECT @@read_only, @@init_connect, @@rpl_semi_sync_master_enabled") == [(0, "", 0)]
 
 
+@pytest.mark.long
 def test_events_are_enabled_despite_leader_loss_during_promotion(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -53,6 +53,7 @@ def configure(stage, endpoint, candidates, after):
 
 @pytest.mark.namespaces
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_status_names_failover_and_dead_former_source_until_it_is_retired(begin, tmp_path):
     stage = begin(MYSQL, servers=3, mode="automatic")
     first, second, third = stage.servers

@@ -94,6 +94,7 @@ def test_bad_disk_is_reported_without_failover_or_semi_sync(pool, release, how):
         writing.join()
 
 
+@pytest.mark.long
 def test_source_whose_tables_cannot_grow_is_replaced(begin):
     """Nothing waits then: each write fails at once."""
     settings = {"options": {"performance-schema": "ON"}, "failover": {"stalled_after": "6s"}}
@@ -149,6 +150,7 @@ def test_silent_source_is_replaced(begin):
 
 
 @pytest.mark.parametrize(("release", "mode"), [(MYSQL, "automatic"), long(MARIADB, "manual")])
+@pytest.mark.long
 def test_source_in_a_crash_loop_is_replaced_or_reported(begin, release, mode):
     stage = begin(release, mode=mode, options=DURABLE, failover={"after": "5m"})
     source, other = stage.servers
@@ -210,6 +212,7 @@ def test_no_other_server_at_the_address_of_the_source_gets_its_route(begin, pool
     assert stage.wait_source().value(f"SELECT COUNT(*) FROM {TABLE}") == 1
 
 
+@pytest.mark.long
 def test_empty_server_at_the_address_of_the_source_causes_a_failover(begin, pool):
     stage = begin(MYSQL, mode="automatic")
     source, other = stage.servers

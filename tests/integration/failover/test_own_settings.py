@@ -118,6 +118,7 @@ def site(pool, release, tmp_path) -> Iterator[Site]:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", [MYSQL, MARIADB, pytest.param("mariadb-11.8", marks=pytest.mark.long)])
+@pytest.mark.long(but="mariadb-10.11")
 def test_global_variables_survive_failover_and_turning_it_off(site: Site):
     old, new = site.servers
     is_mariadb = old.flavor is Flavor.MARIADB

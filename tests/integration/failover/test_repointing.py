@@ -137,6 +137,7 @@ def blocked_stops(server):
 
 
 @pytest.mark.parametrize("is_behind", [True, pytest.param(False, marks=pytest.mark.long)])
+@pytest.mark.long
 def test_failover_waits_for_a_receiver_that_cannot_be_interrupted(begin, is_behind):
     stage = begin("mariadb-11.8")
     source, candidate = stage.servers
@@ -192,7 +193,7 @@ def test_switchover_does_not_wait_for_a_receiver_that_cannot_be_interrupted(begi
     wait_caught_up(source, candidate)
 
 
-@pytest.mark.long(but=MYSQL)
+@pytest.mark.long
 def test_rejoin_moves_a_replica_off_a_dead_node_and_keeps_its_file_position(stage):
     source, candidate = roles(stage)
     now = channel(candidate)
@@ -241,6 +242,7 @@ def test_failover_leaves_a_dead_load_balancer_for_a_node(stage):
     assert rows(candidate) == expected
 
 
+@pytest.mark.long
 def test_automatic_failover_survives_the_loss_of_a_node_after_a_switchover(begin, mysql):
     """The former source has never been a replica, so it takes the other server's way of using its list."""
     stage = begin(mysql, mode="automatic")

@@ -49,6 +49,7 @@ def _as_administrator(in_home, tmp_path):  # noqa: ARG001
         pytest.param("mariadb-11.8", OLD_RDS, id="mariadb-11.8", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long(but="role")
 def test_rds_is_ready_once_it_keeps_binlogs_and_its_outside_replica_goes_on(pool, release, service):
     source, endpoint = start_service(pool, release, service)
     replica = pool.server(release)  # it has none of the provider's tables
@@ -105,6 +106,7 @@ def test_azure_gets_its_server_parameters_and_is_refused_failover(pool):
         pytest.param(RDS, "turn on automated backups", id="rds", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long(but="aurora")
 def test_service_without_a_binlog_is_not_reported_as_ready(pool, service, advice):
     _, endpoint = start_service(pool, MYSQL, service, {"skip-log-bin": None})
     output = run_prepare(endpoint.port, code=WORK_LEFT)

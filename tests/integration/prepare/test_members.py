@@ -104,6 +104,7 @@ def test_unlogged_account_is_mended_and_the_next_primary_needs_nothing(pool, rel
     assert {executed_gtids(server) for server in servers} == {before}
 
 
+@pytest.mark.long
 def test_mysql_5_7_logs_only_a_new_account(pool):
     source, replica = (pool.server("mysql-5.7") for _ in range(2))
     follow(replica, source)
@@ -170,6 +171,7 @@ def test_running_cluster_is_not_taken_for_a_member(pool, release):
     assert executed_gtids(source) == before
 
 
+@pytest.mark.long
 def test_replication_group_gets_the_account_from_its_primary_and_no_failover(pool):
     servers = primary, secondary, _ = ReplicationGroup.start(pool).members
     assert "is a member of a replication group" in run_prepare(primary.port, "--failover manual", code=1)

@@ -211,7 +211,7 @@ def test_gtids_stay_off_until_they_are_asked_for(pool):
 
 
 @pytest.mark.parametrize("releases", [("mysql-8.0", MYSQL), (MYSQL, "mysql-9.7")], ids="-".join)
-@pytest.mark.long(but=f"mysql-8.0-{MYSQL}")
+@pytest.mark.long
 def test_candidate_of_another_release_keeps_replicating(pool, releases):
     source, replica = map(pool.server, releases)
     replicate(replica, Upstream(source.port))

@@ -120,6 +120,7 @@ def prepare_until(reader: Reader, monkeypatch, statement: str) -> None:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_running_cluster_gets_gtids_and_candidates(reader: Reader, monkeypatch):
     db1, db2, db3 = (reader.servers[name] for name in ("db1", "db2", "db3"))
     uuid = db2.value("SELECT @@server_uuid")

@@ -51,6 +51,7 @@ def stock_server(shop: Shop, pool: Pool) -> Server:
 
 
 @pytest.mark.parametrize("shop", ALL, indirect=True)
+@pytest.mark.long(but="mariadb-10.11")
 def test_dump_makes_a_replica_that_survives_a_restart(shop: Shop, pool: Pool) -> None:
     server = stock_server(shop, pool)
     shop.add(server, *shop.dumping())
@@ -79,6 +80,7 @@ def test_empty_server_is_no_donor_for_data_that_is_older_than_the_first_gtid(rel
 
 
 @pytest.mark.parametrize("shop", MYSQL, indirect=True)
+@pytest.mark.long
 def test_clone_of_the_source_and_then_of_that_replica(shop: Shop, pool: Pool) -> None:
     with mock.patch.dict(os.environ, MYSQLD_PARENT_PID=str(os.getpid())):
         first = stock_server(shop, pool)

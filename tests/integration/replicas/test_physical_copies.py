@@ -112,6 +112,7 @@ def test_unfit_snapshot_is_refused_unchanged(release: str, pool: Pool, monkeypat
     assert "errant" in str(shop.try_add(server).exception)
 
 
+@pytest.mark.long
 def test_mariadb_backup_with_a_wrong_row_keeps_its_data_and_is_attached_after_a_repair(pool: Pool) -> None:
     shop, (tool, _) = Shop(pool, "mariadb-10.11"), mariadb_backup.ensure()
     server = pool.new_server(shop.release)

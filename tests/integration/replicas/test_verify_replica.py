@@ -263,6 +263,7 @@ def test_row_that_stays_locked_is_not_compared_and_not_different(shop):
 @pytest.mark.parametrize(
     "lock", [table_lock("shop", "orders"), row_lock("shop.orders WHERE id = 1")], ids=["table", "row"]
 )
+@pytest.mark.long(but="mysql-8.4-*")
 def test_hold_ends_by_itself(shop, lock, is_stopped, monkeypatch):
     if is_stopped:
         monkeypatch.setattr("kingbus_node.dbserver.write_hold._kill", lambda *_: None)

@@ -51,6 +51,7 @@ def ending_at_the_last_moment(why=Reason.INTERRUPTED):
     return mock.patch.object(fill.Histograms, "build", side_effect=OperationError("ended", why))
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_load_continues_after_a_crash_with_the_tables_that_differ_and_skips_the_other_parts(shop, server):
     with ending_at_the_last_moment():
         assert reason(shop.restore, server, backup=shop.backup) is Reason.INTERRUPTED

@@ -16,6 +16,7 @@ from support.servers.restoring_into import ArchivedSource
     ("method", "is_sound"),
     [("dump", True), *(pytest.param(*case, marks=pytest.mark.long) for case in [("dump", False), ("clone", True)])],
 )
+@pytest.mark.long
 def test_drill_runs_its_query_only_after_a_verification(pool, tmp_path, method, is_sound):
     cron = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())
     pod = cron["spec"]["jobTemplate"]["spec"]["template"]["spec"]

@@ -17,6 +17,7 @@ from kingbus_node.demo.waiting import wait_until
     [("mariadb-10.11", None), ("mysql-8.4", NO_GTIDS), pytest.param("mysql-8.4", None, marks=pytest.mark.long)],
     ids=["mariadb", "by position", "mysql"],
 )
+@pytest.mark.long(but="mariadb")
 def test_restore_needs_no_binlog_from_before_its_backup(pool, release, options):
     def has_last_file() -> bool:
         file = end_state(open_archive(load_archive_config(site.config).archive)).file

@@ -227,6 +227,7 @@ def test_restore_with_deleted_domain_and_out_of_order_sequence_numbers(pool: Poo
         assert f"-{server.server_id}-" not in str(server.value("SELECT @@gtid_binlog_state"))
 
 
+@pytest.mark.long
 def test_mariadb_replay_waits_while_connecting_and_fails_when_stopped(mariadb: Accident, pool: Pool) -> None:
     server = pool.add(mariadb.server(pool.directory))
     script = """sed -E 's/PORT=[0-9]+/PORT=1/' restore.sql | mariadb -h restored &
@@ -246,7 +247,7 @@ def test_sql_file_is_private_and_removed_on_exit(mariadb: Accident, tmp_path: Pa
 
 
 @pytest.mark.parametrize(("flavor", "backup"), [*((one, "cold") for one in Flavor), (Flavor.MYSQL, "clone")])
-@pytest.mark.long(but="mysql-clone")
+@pytest.mark.long
 def test_restore_from_cold_copy_or_clone(accident: Accident, pool: Pool, backup: str) -> None:
     server = accident.server(pool.directory)
     accident.type("cp -a /backup/mysql/. /var/lib/mysql; rm -f /var/lib/mysql/auto.cnf", server, backup)
@@ -340,6 +341,7 @@ def test_archive_gap_is_reported_and_blocks_only_older_backups(pool: Pool) -> No
         assert table_sums(newer) == table_sums(chain.source)
 
 
+@pytest.mark.long
 def test_restore_reports_store_outage_and_retries(pool: Pool, store: ObjectStore) -> None:
     line, log = pool.proxy(store.port), pool.directory / "restore.log"
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(line.port, url="s3://binlogs/away")})
@@ -412,12 +414,14 @@ def test_replay_applies_account_changes_made_after_dump(pool: Pool, flavor: Flav
     server.connect(user="app", password="new").close()
 
 
+@pytest.mark.long(but="mariadb")
 def test_replay_ignores_replication_delay_of_backup(accident: Accident, loaded: Server) -> None:
     change = "REPLICATION SOURCE TO SOURCE" if accident.flavor is Flavor.MYSQL else "MASTER TO MASTER"
     loaded.sql(f"CHANGE {change}_DELAY = 86400")
     accident.replay(loaded)
 
 
+@pytest.mark.long(but="mariadb")
 def test_server_with_running_event_scheduler_is_refused(accident: Accident, loaded: Server) -> None:
     event = "CREATE EVENT shop.fees ON SCHEDULE EVERY 1 DAY DO SET @fee = 1"
     loaded.sql("SET sql_log_bin = 0", event, "SET GLOBAL event_scheduler = ON")

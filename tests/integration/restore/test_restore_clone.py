@@ -104,6 +104,7 @@ def test_clone_restores_the_whole_server_without_a_client_program(shop: ClonedSh
 
 
 @one_release
+@pytest.mark.long
 def test_dump_is_chosen_where_the_clone_does_not_fit(shop: ClonedShop, server: Server) -> None:
     def chosen(*target, **request) -> str:
         return shop.restore(server, *target, dry_run=True, **request).dump.name

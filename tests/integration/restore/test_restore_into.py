@@ -151,6 +151,7 @@ def test_empty_server_is_restored_to_just_before_the_mistake(accident: Accident)
     assert accident.restore(server, accident.drop, backup=accident.first, dry_run=True).is_done
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_newest_backup_is_chosen_unless_it_has_a_skipped_transaction(accident: Accident) -> None:
     server = accident.empty_server()
     assert accident.restore(server, dry_run=True).dump.name == accident.second
@@ -171,6 +172,7 @@ def test_skipped_transactions_leave_temporary_tables_open(accident: Accident) ->
     assert reason(accident.restore, server, skip=[accident.insert]) is Reason.SKIP
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_filters_and_settings_are_lifted_and_put_back(accident: Accident, pool: Pool) -> None:
     is_mariadb = accident.source.flavor is Flavor.MARIADB
     options = {
@@ -259,6 +261,7 @@ def test_general_tablespace_is_asked_for(pool: Pool, release: str) -> None:
     assert server.sql("SELECT id FROM shop.t") == [(1,)]
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_half_loaded_backup_is_loaded_again(accident: Accident) -> None:
     server = accident.empty_server()
     before = settings(server) | {"event_scheduler": "OFF"}
@@ -278,6 +281,7 @@ def test_half_loaded_backup_is_loaded_again(accident: Accident) -> None:
     assert contents(server) == accident.before
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_events_get_their_status_again_after_a_late_interruption(accident: Accident) -> None:
     server = accident.loaded_server()
     with mock.patch.object(
@@ -332,6 +336,7 @@ def test_restart_that_may_lose_temporary_tables_starts_over(accident: Accident) 
     assert server.value("SELECT @@server_id") == server.server_id
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_replication_error_ends_the_restore_and_keeps_temporary_tables(accident: Accident) -> None:
     server = accident.loaded_server()
     server.sql("SET sql_log_bin = 0", "RENAME TABLE shop.log TO shop.away")

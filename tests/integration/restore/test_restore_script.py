@@ -111,6 +111,7 @@ def replay(served):
     return served
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_script_lifts_harmful_settings_for_the_replay_and_names_disabled_events(replay):
     server, before = replay.server, replay.settings()
     done = replay.run()
@@ -122,6 +123,7 @@ def test_script_lifts_harmful_settings_for_the_replay_and_names_disabled_events(
     assert not server.sql("SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_NAME LIKE 'kingbus%'")
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_script_ends_with_the_error_of_the_applier(replay):
     replay.change("CREATE DATABASE shop", "CREATE TABLE shop.orders (id INT PRIMARY KEY)")
     before, done = replay.settings(), replay.run()
@@ -130,6 +132,7 @@ def test_script_ends_with_the_error_of_the_applier(replay):
     assert "not at the restore target" in done.stderr
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_script_gives_up_if_the_server_cannot_connect(replay):
     script = replay.script.replace("_USER='", "_USER='x")
     done = replay.run(script=script.replace("COUNT=60", "COUNT=2").replace("@retries > 60", "@retries > 2"))
@@ -137,6 +140,7 @@ def test_script_gives_up_if_the_server_cannot_connect(replay):
     assert re.search("Access denied|1045", replay.error(done))
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_script_refuses_reserved_server_id_and_fenced_server(replay):
     server = replay.server
     is_mysql = server.flavor is Flavor.MYSQL
@@ -153,6 +157,7 @@ def test_script_refuses_reserved_server_id_and_fenced_server(replay):
             server.sql(f"SET GLOBAL {undo}")
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_script_refuses_live_source_live_replica_and_skipped_errors(replay):
     with replay.pool.server(replay.release, {"slave-skip-errors": "1062"}) as other:
         assert "skip_errors" in replay.refusal(other)

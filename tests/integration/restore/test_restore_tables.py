@@ -142,6 +142,7 @@ def test_table_comes_back_with_its_triggers_and_without_its_parent(shop: Dropped
     assert "must not be copied" in run(*KINGBUS, "backup", "create", *access, check=False).stderr
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_tables_that_the_replay_needs_are_restored_and_then_dropped(shop: DroppedShop) -> None:
     server = shop.empty_server()
     chosen = [f"shop.{name}" for name in ("items", "stock", "prices", "fresh", "selected", "parted", "counted", "sums")]
@@ -152,6 +153,7 @@ def test_tables_that_the_replay_needs_are_restored_and_then_dropped(shop: Droppe
     assert bool(server.sql("SHOW DATABASES LIKE 'other'")) == shop.has_sequences
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_refusals_change_nothing(shop: DroppedShop) -> None:
     server = shop.empty_server()
     state = server.sql("SHOW DATABASES"), executed_gtids(server)

@@ -26,6 +26,7 @@ def shop(request, module_pool):
     return shop
 
 
+@pytest.mark.long
 def test_connection_back_is_tried_before_the_load(shop, pool, monkeypatch):
     server, closed = pool.server(shop.release), ReservedPort()
     for port in (closed.number, shop.source.port):  # nothing answers, or something else does

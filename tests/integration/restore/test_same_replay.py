@@ -105,6 +105,7 @@ def test_restore_keeps_the_sources_times_and_names_what_it_cannot_make_equal(tok
     assert named[0] in tokyo.cli(server, "--skip-gtid", tokyo.mistake, "--accept-differences").stdout
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_zone_without_a_constant_offset_is_refused_only_for_a_statement_that_used_it(tokyo: Tokyo, monkeypatch) -> None:
     monkeypatch.setattr(time_zone, "_CONSTANT_ZONES", set())
     server = tokyo.empty_server()
@@ -112,6 +113,7 @@ def test_zone_without_a_constant_offset_is_refused_only_for_a_statement_that_use
     assert tokyo.restore(server, tokyo.migration, dry_run=True).system_zone is None
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_replica_in_another_zone_is_refused_only_for_a_statement_after_its_copy(tokyo: Tokyo) -> None:
     server = tokyo.empty_server()
     refused = tokyo.try_add(server)

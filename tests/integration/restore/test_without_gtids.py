@@ -102,6 +102,7 @@ def test_restore_stops_at_the_position_that_search_prints_or_at_a_time(site: Sit
     assert f"Backup {site.backup} restores" in verify_archive(site.node).stdout
 
 
+@pytest.mark.long
 def test_dropped_table_is_restored_by_position_without_its_parent(site: Site) -> None:
     source, server = site.source, site.empty_server()
     source.sql(

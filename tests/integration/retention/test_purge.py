@@ -51,6 +51,7 @@ def three_files(chain: Chain) -> list[str]:
     return chain.source.binary_logs()
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_purge_at_the_node_is_the_same_as_at_the_source(chain: Chain) -> None:
     files = three_files(chain)
     assert logs(chain.node) == files
@@ -107,6 +108,7 @@ def test_purge_names_disconnected_replica_that_it_cuts_off(chain: Chain) -> None
     assert str(error) in refusal(replica)
 
 
+@pytest.mark.long(but="mariadb")
 def test_purge_before_date_keeps_the_current_file(chain: Chain) -> None:
     files = three_files(chain)
     query(chain.node, "PURGE BINARY LOGS BEFORE '2001-01-01'")

@@ -184,6 +184,7 @@ def test_a_mysql_replica_logs_in_and_catches_up(settings: dict[Flavor, Setting],
         ("both", ", MASTER_SSL=1, MASTER_SSL_VERIFY_SERVER_CERT=1, MASTER_SSL_CA='{ca}'"),
     ],
 )
+@pytest.mark.long(but="*mariadb-10.11")
 def test_a_mariadb_replica_logs_in_and_catches_up(
     settings: dict[Flavor, Setting], release: str, user: str, options: str
 ) -> None:

@@ -47,7 +47,7 @@ def test_files_match_source_when_checksum_setting_changes(checksum: str, pool: P
     chain.converge(chain.replica())
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_many_small_files_match_source_with_small_segments(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(
         pool, flavor, options={"max-binlog-size": 4096}, settings={"storage": {"segment_bytes": "64KiB"}}

@@ -129,12 +129,14 @@ def mariadb(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Orig
     return Origin(_filled(module_pool, "mariadb-10.11"), tmp_path_factory.mktemp("mariadb"))
 
 
+@pytest.mark.long
 def test_random_mysql_gtid_requests_match_source(mysql: Origin) -> None:
     random = Random(SEED)
     everything, purged = GtidSet.parse(executed_gtids(mysql.server)), GtidSet.parse(mysql.purged)
     mysql.check(mysql_by_gtid(random, everything, purged, mysql.positions) for _ in range(150))
 
 
+@pytest.mark.long
 def test_random_mysql_position_requests_match_source(mysql: Origin) -> None:
     random = Random(SEED)
     mysql.check(mysql_by_position(random, mysql.positions) for _ in range(150))
@@ -153,7 +155,7 @@ def _mariadb_gtids(origin: Origin) -> list[str]:
 
 
 @pytest.mark.parametrize("count", [125, 250])
-@pytest.mark.long(but="125")
+@pytest.mark.long
 def test_random_mariadb_gtid_requests_match_source(mariadb: Origin, count: int) -> None:
     random = Random(SEED)
     gtids = _mariadb_gtids(mariadb)
@@ -161,7 +163,7 @@ def test_random_mariadb_gtid_requests_match_source(mariadb: Origin, count: int) 
 
 
 @pytest.mark.parametrize("count", [75, 150])
-@pytest.mark.long(but="75")
+@pytest.mark.long
 def test_random_mariadb_position_requests_match_source(mariadb: Origin, count: int) -> None:
     random = Random(SEED)
     mariadb.check(mariadb_by_position(random, mariadb.positions) for _ in range(count))

@@ -139,7 +139,7 @@ def test_replica_of_new_source_moves_to_node_by_listed_file_name(chain: Chain) -
     moved.converge(replica)
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long
 def test_replicas_by_position_survive_repeated_switches(chain: Chain) -> None:
     """Three servers take turns as the source under load, while one replica keeps reconnecting."""
     servers = [chain.source, start_candidate(chain), start_candidate(chain)]

@@ -21,6 +21,7 @@ either_start = pytest.mark.parametrize("start", [BY_GTID, BY_FILE], ids=["gtid",
 
 
 @either_start
+@pytest.mark.long(but="*-gtid")
 def test_live_replicas_get_every_kind_of_data(start: FilePosition | None, shared: Chain) -> None:
     replicas = [shared.replica(start, release) for release in shared.releases]
     for name, write in shared.workload.kinds().items():
@@ -35,7 +36,7 @@ def test_live_replicas_get_every_kind_of_data(start: FilePosition | None, shared
 
 
 @either_start
-@pytest.mark.long(but="mariadb-file")
+@pytest.mark.long
 def test_replicas_started_after_load_converge(start: FilePosition | None, shared: Chain) -> None:
     shared.workload.everything()
     shared.wait_node()
@@ -100,7 +101,7 @@ def test_events_around_the_packet_limit_arrive(chain: Chain) -> None:
     chain.converge(replica)
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 @pytest.mark.exec_nodes
 def test_huge_blobs_arrive_and_memory_stays_bounded(chain: Chain) -> None:
     """15.9 MiB, exactly 16,777,215 bytes, 17 and 64 MiB, to a live replica and to one that comes later."""
@@ -125,7 +126,7 @@ def test_compressed_transactions_replicate(pool: Pool, reads: Reads) -> None:
     reads(chain.source, "compressed transactions (binlog_transaction_compression)")
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_parallel_replica_converges_with_group_commits(chain: Chain) -> None:
     parallel = {"replica-parallel-workers": 4} if chain.source.flavor is Flavor.MYSQL else {"slave-parallel-threads": 4}
     replica = chain.replica(options=parallel)

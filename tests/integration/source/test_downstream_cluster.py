@@ -27,7 +27,7 @@ def file_names(node: NodeProcess) -> list[str]:
     return [file["name"] for file in files]
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_downstream_cluster_follows_leader_change_and_promotion(pool: Pool, flavor: Flavor) -> None:
     upstream = ClusterChain.start(pool, flavor)
     leader = upstream.leader

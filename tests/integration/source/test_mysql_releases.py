@@ -45,6 +45,7 @@ def test_release_works_as_source_and_replica(release: str, pool: Pool) -> None:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_in_place_upgrade_then_switch_to_newer_release(pool: Pool, tmp_path: Path, reads: Reads) -> None:
     """As the manual prescribes, replicas are upgraded first. One is not, and works until tagged GTIDs appear."""
     source, newer = pool.server("mysql-8.0"), pool.server("mysql-9.7")

@@ -146,6 +146,7 @@ def test_replica_that_needs_gtids_before_start_gets_error_1236(pool: Pool, flavo
         (FilePosition("binlog.000001", 300), "1236"),
     ],
 )
+@pytest.mark.long(but="mariadb-*")
 def test_invalid_file_or_position_gets_error_1236(start: FilePosition, expected: str, chain: Chain) -> None:
     replica = chain.pool.server(SOURCE[chain.source.flavor])
     replicate(replica, chain.upstream, start)

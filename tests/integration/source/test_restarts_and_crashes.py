@@ -38,7 +38,7 @@ def test_replication_survives_source_kill(chain: Chain) -> None:
     assert_files_equal(chain)
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_replication_survives_node_restart(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():

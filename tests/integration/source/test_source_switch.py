@@ -86,6 +86,7 @@ def test_switch_to_promoted_replica_keeps_replicas_connected(chain: Chain, reads
     reads(second, "a switch to a promoted replica, under load")
 
 
+@pytest.mark.long(but="mariadb")
 def test_promoted_replica_is_not_listed_as_disconnected(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.small(3)
@@ -371,7 +372,7 @@ def has_received(replica: Server, source: Server) -> bool:
     return now is not None and (now.source_file, now.read_position) == (text(name), int(text(size)))
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_compression_setting_changes_at_runtime(chain: Chain, reads: Reads) -> None:
     """The operator changes it this way. The node reconnects without a restart, and loses nothing."""
 

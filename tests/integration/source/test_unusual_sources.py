@@ -29,7 +29,7 @@ def check(chain: Chain, reads: Reads, mode: str) -> None:
     reads(chain.source, mode)
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_source_with_custom_log_bin_path_and_name(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     options: Options = {"log-bin": "../db-1_binary-log-with-quite-a-long-name"}
     check(Chain.start(pool, flavor, options=options), reads, "log_bin elsewhere, under another name")
@@ -69,7 +69,7 @@ def test_a_node_is_the_source_of_another_node(chain: Chain) -> None:
     assert_files_equal(second)
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long
 def test_semi_sync_replica_converges(pool: Pool, flavor: Flavor) -> None:
     """The replica may send acknowledgements. Nothing waits for them, because it only receives committed events."""
     options: dict[Flavor, Options] = {
@@ -109,6 +109,7 @@ def test_source_with_small_max_binlog_size(size: int, pool: Pool, flavor: Flavor
     check(Chain.start(pool, flavor, options={"max-binlog-size": size}), reads, "small files, many rotations")
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_source_whose_row_images_are_minimal(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     chain = Chain.start(pool, flavor, options={"binlog-row-image": "MINIMAL"})
     check(chain, reads, "binlog_row_image=MINIMAL")
@@ -155,6 +156,7 @@ def test_a_mariadb_source_whose_binlog_is_encrypted_at_rest(
     reads(source, ENCRYPTED)
 
 
+@pytest.mark.long
 def test_mysql_source_with_hundreds_of_server_uuids(pool: Pool, reads: Reads) -> None:
     """As after many failovers: some UUIDs are old and purged, some have gaps, and some first appear later."""
     before = ",\n".join(f"{uuid(n)}:1-{n * 3}:{n * 3 + 2}-{n * 3 + 9}" for n in range(1, 301))

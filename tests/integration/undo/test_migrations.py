@@ -156,6 +156,7 @@ def assert_refused(site, cases):
 
 
 @pytest.mark.parametrize("user", ["root", "managed"], ids=["row-events", "sql"])
+@pytest.mark.long(but="mysql-8.4-*")
 def test_undo_follows_harmless_migrations(site, user):
     cases = HARMLESS | (AFTER_5_7 if site.release != "mysql-5.7" else {})
     cases |= WITH_SIGNS_AND_CHARSETS if logs_signs(site) else {}

@@ -235,6 +235,7 @@ def test_mistake_is_undone_except_for_its_conflicts(site, name):
 
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.parametrize("release", releases(MYSQL + MARIADB, in_ci=["mariadb-10.11"]))
+@pytest.mark.long(but="mariadb-10.11-every-type")
 def test_untraced_batches_of_single_rows_give_the_same_result(sites, release, name, monkeypatch):
     add = survey.Survey.add
     monkeypatch.setattr(survey.Survey, "add", lambda self, groups, **_: add(self, groups))

@@ -301,6 +301,7 @@ def test_links_and_short_files_become_whole_copies(cluster):
     ],
     ids=["shared", "all hosts", "one host", "no record", "links"],
 )
+@pytest.mark.long(but="shared")
 def test_merge_can_be_killed_at_every_rename(cluster, tmp_path, monkeypatch, script, afterwards, days, password):
     run(cluster, script)
     replace = os.replace
