@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -126,7 +125,6 @@ def test_a_system_without_apt_has_no_mirror(tmp_path: Path) -> None:
     assert system_mirrors(tmp_path / "nothing", {}) == []
 
 
-@pytest.mark.skipif(not shutil.which("dpkg-deb"), reason="needs dpkg-deb")
 def test_packages_are_extracted_in_order_and_a_damaged_one_is_named(tmp_path: Path) -> None:
     for directory in ("merged/usr/lib", "older/lib"):
         (tmp_path / directory).mkdir(parents=True)
