@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from pathlib import Path
 
 from support.kube.binaries import ensure
@@ -18,7 +17,8 @@ IMAGE = "kubectl -n kingbus-system get deploy kingbus-operator -o 'jsonpath={.sp
 def older_chart(directory: Path) -> Path:
     """Write a chart that has the previous release's CRD and none of the values added since."""
     (directory / "crds").mkdir(parents=True)
-    shutil.copy(RELEASED, directory / "crds")
+    # The renamed field shows which CRD is served, even while this release has added no field.
+    (directory / "crds" / RELEASED.name).write_text(RELEASED.read_text().replace("stalledAfter", "formerName"))
     (directory / "Chart.yaml").write_text("{apiVersion: v2, name: kingbus, version: 0.0.1}")
     (directory / "values.yaml").write_text("image: {repository: kingbus}")
     return directory
@@ -33,7 +33,6 @@ def test_documented_upgrade_updates_crd_and_keeps_values(tmp_path: Path) -> None
         shell.run(f"helm install kingbus {chart} {where} --set image.repository=r.example/kingbus")
         shell.follow("docs/tasks/kubernetes-upgrade.md", "## Run it")
         served = json.loads(shell.run("kubectl get crd binlogclusters.kingbus.io -o json"))["spec"]["versions"][0]
-        assert "stalledAfter" not in RELEASED.read_text(), "name a field that the previous release lacks"
         assert "stalledAfter" in json.dumps(served["schema"])
         assert shell.run(IMAGE).startswith("r.example/")
 

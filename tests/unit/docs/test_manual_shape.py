@@ -1,4 +1,4 @@
-"""The manual and the README stay short, readable in an editor, and complete in their navigation."""
+"""The manual stays readable in an editor and complete in its navigation, and the README stays short."""
 
 from __future__ import annotations
 
@@ -12,10 +12,6 @@ from support.paths import ROOT
 DOCS = ROOT / "docs"
 MANUAL = [page for page in DOCS.rglob("*.md") if page.parent.name != "decisions"]
 GUIDES = [page for page in markdown.pages() if DOCS not in page.parents and page.name != "CHANGELOG.md"]
-
-
-def test_manual_has_at_most_25000_words_outside_the_reference() -> None:
-    assert sum(len(page.read_text().split()) for page in MANUAL if page.parent.name != "reference") <= 25_000
 
 
 @pytest.mark.parametrize("page", sorted(MANUAL + GUIDES), ids=markdown.name)

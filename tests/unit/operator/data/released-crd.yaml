@@ -350,12 +350,13 @@ spec:
                     default:
                       from: Earliest
                   failover:
-                    description: Switchover and failover of the source. The Service <name>-source points to the current source.
+                    description: Switchover and failover of the source. The Service <name>-source points to the current source,
+                      and is deleted with the cluster.
                     type: object
                     properties:
                       mode:
                         description: 'Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail
-                          over when the source is unreachable (MySQL only).'
+                          over when the source is unreachable or its commits stand still (MySQL only).'
                         type: string
                         enum:
                         - 'Off'
@@ -404,6 +405,12 @@ spec:
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                         default: 10s
+                      stalledAfter:
+                        description: 'How long commits may stand still before automatic failover starts: at least 5s. Default:
+                          30s. Images of earlier releases do not accept it.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
                       rejoin:
                         description: 'Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has
                           no errant transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin
@@ -414,6 +421,14 @@ spec:
                         - Clean
                         - Rewind
                         default: Manual
+                      keepKeys:
+                        description: Set by `kubectl kingbus candidates` when it adds a public key. Removing one of source.publicKeys
+                          then needs a higher revision too.
+                        type: boolean
+                      keepService:
+                        description: 'With mode Off: the Service <name>-source goes on leading to the source, which the leader
+                          polls but does not change. Set by `kubectl kingbus failover off`, so that no pod restarts.'
+                        type: boolean
                       adminSecretRef:
                         description: 'Secret with the keys username and password of the admin account, which fences and promotes
                           servers. Default: credentialsSecretRef.'
@@ -451,6 +466,10 @@ spec:
                           message: 'username and usernameKey exclude each other: remove one of them'
                           fieldPath: .usernameKey
                         nullable: true
+                    x-kubernetes-validations:
+                    - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
+                      message: source.failover.stalledAfter must be at least 5s
+                      fieldPath: .stalledAfter
                     default:
                       mode: 'Off'
                       candidates: []
@@ -464,6 +483,17 @@ spec:
                     || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)'
                   message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
                     from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision'
+                  fieldPath: .failover
+                - rule: '!has(oldSelf.failover.keepKeys) || !oldSelf.failover.keepKeys || !has(oldSelf.failover.revision)
+                    || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || !has(oldSelf.publicKeys)
+                    || oldSelf.publicKeys.all(key, has(self.publicKeys) && key in self.publicKeys)'
+                  message: 'this would undo `kubectl kingbus candidates`: copy source.failover and source.publicKeys from
+                    `kubectl get blc -o yaml`. To remove a key, also raise failover.revision'
+                  fieldPath: .failover
+                - rule: '!has(oldSelf.failover.keepService) || oldSelf.failover.mode != ''Off'' || self.failover.mode == ''Off''
+                    || !has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)'
+                  message: 'this would undo `kubectl kingbus failover off`: copy spec.source from `kubectl get blc -o yaml`.
+                    To turn failover on again, run `kubectl kingbus candidates add`, or also raise failover.revision'
                   fieldPath: .failover
                 - rule: self.failover.mode == 'Off' || size(self.endpoints) == 1
                   message: 'with failover, source.endpoints must name exactly one server: keep the current source there, and
@@ -551,7 +581,7 @@ spec:
                         queryAs:
                           description: Pass this user's queries through to the source under this account, so that a CDC tool
                             needs no other host. Off by default. Adding or removing it, or naming another Secret, restarts
-                            the pods.
+                            the pods, unless the password is in usersSecretRef.
                           type: object
                           properties:
                             user:
@@ -561,14 +591,20 @@ spec:
                               minLength: 1
                               maxLength: 80
                             passwordSecretRef:
-                              description: Secret with the key password, the account's password. Changes to the Secret apply
-                                without a restart.
+                              description: Secret with the account's password. It may be usersSecretRef, with a key that begins
+                                with a dot. Changes to the Secret apply without a restart.
                               type: object
                               properties:
                                 name:
                                   description: Name of the Secret.
                                   type: string
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                  minLength: 1
+                                  maxLength: 253
+                                key:
+                                  description: 'The Secret''s key with the password. Default: password.'
+                                  type: string
+                                  pattern: ^[-._a-zA-Z0-9]+$
                                   minLength: 1
                                   maxLength: 253
                               required:
@@ -648,6 +684,12 @@ spec:
                           ? 1 : 0)'
                         message: 'a user has an empty or unknown field: expected name, privileges, requireTls, queryAs, tables
                           and uncompressEvents'
+                  revision:
+                    description: Raised by `kubectl kingbus users`. While it is set, the users can change only together with
+                      a higher number, so that an outdated manifest is refused.
+                    type: integer
+                    minimum: 1
+                    format: int64
                   tls:
                     description: The server certificate for replicas. By default the operator's CA issues it, and its ca.crt
                       is in the Secret <name>-tls.
@@ -729,10 +771,16 @@ spec:
                 - rule: '!has(self.users) || size(self.users.filter(u, has(u.queryAs))) <= 10'
                   message: 'at most 10 of access.users may have queryAs: let several tools share a user'
                   fieldPath: .users
-                - rule: '!has(self.users) || !has(self.usersSecretRef) || self.users.all(u, !has(u.queryAs) || u.queryAs.passwordSecretRef.name
-                    != self.usersSecretRef.name)'
-                  message: 'queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user: put
-                    the password in a Secret of its own'
+                - rule: '!has(self.users) || !has(self.usersSecretRef) || self.users.all(u, !has(u.queryAs) || (has(u.queryAs.passwordSecretRef.key)
+                    && u.queryAs.passwordSecretRef.key.matches(''^[.][^.]'')) || u.queryAs.passwordSecretRef.name != self.usersSecretRef.name)'
+                  message: 'queryAs.passwordSecretRef must not be access.usersSecretRef, in which every key is a user, unless
+                    its key begins with a dot: choose such a key, or put the password in a Secret of its own'
+                  fieldPath: .users
+                - rule: '!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || (has(self.users)
+                    && has(oldSelf.users) && self.users == oldSelf.users) || ((!has(self.users) || size(self.users) == 0)
+                    && (!has(oldSelf.users) || size(oldSelf.users) == 0))'
+                  message: 'this would undo `kubectl kingbus users`: copy spec.access from `kubectl get blc -o yaml`. To change
+                    the users, also raise access.revision'
                   fieldPath: .users
                 default:
                   users: []
@@ -931,6 +979,34 @@ spec:
                         maximum: 10000
                         format: int64
                         default: 7
+                      method:
+                        description: Dump (the default) or Clone. A clone is much faster, but restores only through Kingbus
+                          and only into the same MySQL series, so set dumpEvery too.
+                        type: string
+                        enum:
+                        - Dump
+                        - Clone
+                      dumpEvery:
+                        description: With method Clone, the job also takes a dump if the newest usable one is this old, such
+                          as 7d.
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
+                      maxRate:
+                        description: 'The most that a clone reads in a second, such as 100Mi. At least 1M. Default: no limit.'
+                        type: string
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        maxLength: 24
+                      pruneBinlogs:
+                        description: Also delete the archived binlogs that no kept backup and no reader needs. The job then
+                          gets the admin token, to ask the nodes for their readers.
+                        type: boolean
+                      connections:
+                        description: 'How many connections read the dump''s snapshot. Default: 4.'
+                        type: integer
+                        minimum: 1
+                        maximum: 16
+                        format: int64
                       credentialsSecretRef:
                         description: 'Secret with the key my.cnf: a MySQL option file with the account that dumps, in a [client]
                           section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup. With username,
@@ -1015,6 +1091,10 @@ spec:
                     required:
                     - schedule
                     - credentialsSecretRef
+                    x-kubernetes-validations:
+                    - rule: '!(has(self.dumpEvery) || has(self.maxRate)) || (has(self.method) && self.method == ''Clone'')'
+                      message: 'archive.backups.dumpEvery and maxRate are for clones: set method: Clone, or remove them'
+                      fieldPath: .method
                     nullable: true
                 required:
                 - url
@@ -1199,6 +1279,48 @@ spec:
                   replicas:
                     type: ClusterIP
                     port: 3306
+              networkPolicy:
+                description: Who may connect to the nodes.
+                type: object
+                properties:
+                  mode:
+                    description: 'Open: everyone may reach the MySQL and admin ports, even in a namespace that denies by default.
+                      Restricted: only the nodes, the operator, the cluster''s jobs and the peers in from may. Disabled: the
+                      operator deletes its policy.'
+                    type: string
+                    enum:
+                    - Open
+                    - Restricted
+                    - Disabled
+                    default: Open
+                  from:
+                    description: The peers that mode Restricted also admits, as in a NetworkPolicy. Name the replicas, the
+                      source and its candidates, other readers, and Prometheus.
+                    type: array
+                    maxItems: 64
+                    items:
+                      properties: {ipBlock: {properties: {cidr: {type: string}, except: {items: {type: string}, type: array}},
+                          type: object}, namespaceSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string},
+                                  operator: {type: string}, values: {items: {type: string}, type: array}}, type: object},
+                              type: array}, matchLabels: {additionalProperties: {type: string}, type: object}}, type: object},
+                        podSelector: {properties: {matchExpressions: {items: {properties: {key: {type: string}, operator: {
+                                    type: string}, values: {items: {type: string}, type: array}}, type: object}, type: array},
+                            matchLabels: {additionalProperties: {type: string}, type: object}}, type: object}}
+                      type: object
+                  ambient:
+                    description: Also admit the same clients to port 15008, the tunnel of Istio's ambient mode. It leads to
+                      every port, so only the nodes' certificates, or an AuthorizationPolicy of yours, then guard the Raft
+                      port.
+                    type: boolean
+                    default: false
+                x-kubernetes-validations:
+                - rule: self.mode == 'Restricted' || !has(self.from) || size(self.from) == 0
+                  message: 'from applies only to mode Restricted: set that mode, or remove from'
+                  fieldPath: .mode
+                default:
+                  mode: Open
+                  from: []
+                  ambient: false
               monitoring:
                 description: Objects for the Prometheus operator.
                 type: object
