@@ -11,7 +11,7 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import fill_options, gtid_position_option
+from kingbus_node.cli.fill_options import discard_unlogged_option, fill_options, gtid_position_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome, print_result, printable
@@ -43,6 +43,7 @@ def candidates() -> None:
     "data, and asks.",
 )
 @click.option("--yes", is_flag=True, help="Replace its data without asking.")
+@discard_unlogged_option
 @failover_option
 @rejoin_option
 @replica_option
@@ -77,6 +78,8 @@ def add_candidate(
     or else from the source. The first candidate turns GTIDs and failover on, and every commit then waits for the
     cluster. If the command is interrupted, run it again. If it leaves work to you, it lists that and exits with 3.
     """
+    if fill.discard_unlogged and not replace:
+        raise click.UsageError("--discard-unlogged needs --replace")
     with needs_node_extra():
         from kingbus_node.jobs.changes.candidates import add
     request = add.AddCandidateRequest(

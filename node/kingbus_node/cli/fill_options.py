@@ -30,6 +30,12 @@ gtid_position_option: Final = click.option(
     metavar="GTIDS",
     help="For a server that was started on a copy from mariadb-backup: the GTID position that the backup recorded.",
 )
+discard_unlogged_option: Final = click.option(
+    "--discard-unlogged",
+    is_flag=True,
+    help="Delete the server's data even if it may hold the last copy of data that is in no binlog, such as an imported "
+    "dump.",
+)
 _OPTIONS: Final = (
     click.option("--from", "donor", type=ServerAddress(),
                  help="Copy this server, the source or a replica, instead of loading a backup."),

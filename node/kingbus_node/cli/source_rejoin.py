@@ -11,7 +11,7 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import fill_options
+from kingbus_node.cli.fill_options import discard_unlogged_option, fill_options
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, output_option, print_data, printable
@@ -29,6 +29,7 @@ EXIT_CANNOT_REWIND: Final = 3
 @click.option("--rewind", is_flag=True, help="First undo its errant transactions, and then compare their tables.")
 @click.option("--rebuild", is_flag=True, help="First delete all its data, and fill it as `replicas add` does.")
 @click.option("--yes", is_flag=True, help="Rebuild it without asking.")
+@discard_unlogged_option
 @click.option("--dry-run", is_flag=True, help="Run the checks and print the SQL, but change nothing.")
 @defaults_file_option
 @click.option(
@@ -62,6 +63,8 @@ def rejoin_source(
     """
     if rewind and rebuild:
         raise click.UsageError("give --rewind or --rebuild, not both")
+    if fill.discard_unlogged and not rebuild:
+        raise click.UsageError("--discard-unlogged needs --rebuild")
     shared = FillOptions(
         source_defaults_file=fill.source_defaults_file, accept_differences=fill.accept_differences, nodes=fill.nodes
     )

@@ -29,6 +29,7 @@ class JobContext:
     confirm: Callable[[str], bool] = lambda _question: False
     keep_file: Callable[[Path], str] = str  # makes a saved file outlive the job, and returns where the user finds it
     delegate: Callable[[object], bool] = lambda _request: False  # does a long step elsewhere, if it returns True
+    is_remote: bool = False  # it runs in a pod, so a command that it suggests cannot name its files
 
     @property
     def dry_run(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import random
+import re
 import signal
 from contextlib import closing, suppress
 from pathlib import Path
@@ -15,6 +16,7 @@ import pytest
 import yaml
 from support.commands import run
 from support.failover.faults import promote_with_retry
+from support.failover.healing import wait_rejoin
 from support.failover.rejoining import (
     CHANGE,
     RELEASES,
@@ -39,6 +41,7 @@ from support.servers.adding_replicas import supervised
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import backup_arguments
+from kingbus_node.demo.servers.managed import ADMIN_USER
 from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
@@ -118,7 +121,8 @@ def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
     rejoin(stage, old, *copy_of(new), code=1)  # nobody answers
     rejoin(stage, old, *copy_of(old), "--yes", code=1)
     rejoin(stage, old, "--rebuild", "--backup", "20200101T000000Z", "--yes", code=1)
-    assert "DROP DATABASE `oops`;" in rejoin(stage, old, *copy_of(new), "--dry-run").text
+    script = rejoin(stage, old, *copy_of(new), "--dry-run").text
+    assert script.index("--   the database oops (no tables)") < script.index("DROP DATABASE `oops`;")
     assert state(old) == before
 
     done = rejoin(stage, old, *copy_of(new), "--yes")
@@ -129,6 +133,74 @@ def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
     assert_equal_replica(stage, old)
     promote_with_retry(stage, old)
     assert_equal_replica(stage, new)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_tables_that_a_binlog_explains_are_named_before_the_question_and_need_no_option(stage):
+    old, new = roles(stage)
+    tables = ("gone.t", "shop.dropped", "shop.renamed")
+    old.sql("CREATE DATABASE gone", *(f"CREATE TABLE {name} (id INT PRIMARY KEY)" for name in tables))
+    crash(stage, old)
+    new.sql("DROP DATABASE gone", "FLUSH LOCAL BINARY LOGS", "DROP TABLE shop.dropped")
+    new.sql("RENAME TABLE shop.renamed TO shop.other", "DROP TABLE shop.other")
+    old.start()
+    write_errant(old, "CREATE TABLE shop.errant (id INT PRIMARY KEY)")
+    listing, question, _ = rejoin(stage, old, *copy_of(new), answer="y\n").text.partition("Delete all databases")
+    assert question
+    assert re.findall(r"^  the \w+ (.*)", listing, re.M) == ["gone (t)", "shop.dropped", "shop.errant", "shop.renamed"]
+    assert_equal_replica(stage, old)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_unlogged_tables_of_a_former_source_outlast_a_rewind_and_are_saved_as_the_refusal_says(stage):
+    old, new = roles(stage)
+    create = ("CREATE DATABASE `c r`", "CREATE TABLE `c r`.t (id INT PRIMARY KEY)", "INSERT INTO `c r`.t VALUES (7)")
+    old.sql(*create, "DROP DATABASE `c r`")  # this DROP is older than the import, so it explains nothing
+    old.sql("SET sql_log_bin = 0", *create, "CREATE TABLE shop.loaded (id INT PRIMARY KEY)")
+    crash(stage, old, CHANGE)
+    old.start()
+    assert rejoin(stage, old, "--rewind").fields["action"] == "rewound"
+    old.sql("STOP REPLICA")
+    new.sql("CREATE DATABASE IF NOT EXISTS shop")
+    before = state(old)
+    assert "--   the table shop.loaded" in rejoin(stage, old, *copy_of(new), "--dry-run", code=1).text
+    refusal = rejoin(stage, old, *copy_of(new), "--yes", code=1).text
+    assert "only it has `c r`.t, shop.loaded" in refusal
+    assert state(old) == before
+
+    assert "CREATE TABLE `loaded`" in save_as_advised(stage, old, refusal)
+    rejoin(stage, old, *copy_of(new), "--yes", "--discard-unlogged")
+    assert old.sql("SELECT id FROM `c r`.t") == [(7,)]
+    new.sql("DROP DATABASE `c r`")
+    assert_equal_replica(stage, old)
+
+
+def save_as_advised(stage, server, refusal):
+    """Run the commands in a refusal, and return the dump of all databases."""
+    script = "\n".join(re.findall(r"^  (\S+dump .*)", refusal, re.M))
+    path = os.pathsep.join([str(server.binaries.dump.parent), os.defpath])
+    run("sh", "-ec", f'cd "$0"\n{script}', stage.dba.directory, env={"PATH": path})
+    return (stage.dba.directory / re.search(r"saved-\S+", script)[0]).read_text()
+
+
+def test_rows_of_an_imported_dump_are_lost_by_no_rewind_and_no_rebuild_without_the_option(pool, tmp_path):
+    with closing(start_stage(pool, MYSQL, tmp_path / "stage")) as stage:
+        old, new = roles(stage)
+        stage.restart_with(**stage.settings | {"failover": stage.settings["failover"] | {"rejoin": "rewind"}})
+        old.sql(f"GRANT ALL ON *.* TO {ADMIN_USER}")
+        roles(stage)
+        stage.cut_off(old)  # the source fails before the leader has noticed the import
+        imported = "11111111-1111-1111-1111-111111111111:1-5"
+        old.sql("SET sql_log_bin = 0", f"SET GLOBAL gtid_purged = '+{imported}'", CHANGE)
+        crash(stage, old)
+        old.start()
+        wait_rejoin(stage, old, "refused", reason="never logged")
+        assert_not_rewound(stage, old, Obstacle.NOT_IN_BINLOG)
+        refusal = rejoin(stage, old, *copy_of(new), "--yes", code=1).text
+        assert f"the GTIDs {imported} of an imported dump" in refusal
+        assert b"unseen".hex().upper() in save_as_advised(stage, old, refusal)
+        rejoin(stage, old, *copy_of(new), "--yes", "--discard-unlogged")
+        assert_equal_replica(stage, old)
 
 
 @pytest.mark.long(but=MARIADB)

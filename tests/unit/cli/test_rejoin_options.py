@@ -12,6 +12,7 @@ from kingbus_node.cli.app import main
     ("options", "named"),
     [
         ("--rewind --rebuild", "not both"),
+        ("--rewind --discard-unlogged", "needs --rebuild"),
         ("--dry-run", "need --rewind or --rebuild"),
         ("--accept-differences", "need --rewind or --rebuild"),
         ("--rewind --from 127.0.0.1:1", "need --rebuild"),

@@ -108,7 +108,8 @@ def _find_reason(error: BaseException) -> str:
 
 
 def _adapt(context: JobContext) -> JobContext:
-    return replace(context, keep_file=_hand_over, confirm=_ask if context.confirm is ask else context.confirm)
+    confirm = _ask if context.confirm is ask else context.confirm
+    return replace(context, keep_file=_hand_over, confirm=confirm, is_remote=True)
 
 
 def _hand_over(path: Path) -> str:

@@ -18,7 +18,6 @@ import click
 import yaml
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.job import ask
 from kingbus_node.cli.kubectl.arguments import CONFIG, CONFIG_DIR, LOGIN_FILES, Command, parse
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.cli.kubectl.commands import Needs
@@ -138,8 +137,7 @@ class LongJobs:
         program = [*_RUNNER, *typed, *(f"--reach={server}" for server in dict.fromkeys(reached)), "--"]
         secret = f"{runner.name}-{secrets.token_hex(4)}"  # nobody can have prepared a pod that waits for it
         job = self._build(runner.name, command, needs, program, words, secret if files else None)
-        if _confirm(command):
-            job["spec"]["template"]["spec"]["containers"][0]["args"].append("--yes")
+        _require_answer(command)
         runner.start(job, secret, files)
 
     def _print_manifest(self, command: Command, needs: Needs) -> None:
@@ -255,16 +253,11 @@ def _identity(command: Command) -> Command:
     return command.with_values(yes=None, **dict.fromkeys(LOGIN_FILES))
 
 
-def _confirm(command: Command) -> bool:
-    """Ask the question that a rebuild would, and return whether the Job needs --yes for it."""
+def _require_answer(command: Command) -> None:
+    """Raise CannotStartError if nobody can answer a rebuild's Job, which asks once it has named what it deletes."""
     values = command.values
-    if not values.get("rebuild") or values.get("yes") or values.get("dry_run"):
-        return False
-    if not sys.stdin.isatty():
+    if values.get("rebuild") and not (values.get("yes") or values.get("dry_run") or sys.stdin.isatty()):
         raise CannotStartError("a Job cannot ask: add --yes")
-    if not ask(f"Delete all databases and accounts on {values['server']}?"):
-        raise click.ClickException(f"{values['server']} was not rebuilt")
-    return True
 
 
 def _pod_words(command: Command, needs: Needs) -> list[str]:

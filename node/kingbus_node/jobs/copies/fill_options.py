@@ -25,6 +25,7 @@ class FillOptions:
     connections: int = 0  # for a dump; 0 for the default
     listen: Address | None = None  # where the server fetches a clone backup from this command
     gtid_position: str | None = None  # of the data that a MariaDB server already has
+    discard_unlogged: bool = False  # replace the server's data even if some of it may be in no binlog
 
     @property
     def chooses_copy(self) -> bool:

@@ -126,7 +126,7 @@ class _Addition:
             elif needs_fill:
                 fill = self._check_copy_early()
             if replacement is not None:
-                replacement.confirm(self._context.confirm)
+                replacement.confirm(self._context, self._request.fill)
             if needs_fill and not self._context.dry_run:
                 if contents in (_Contents.EMPTY, _Contents.UNWANTED):
                     first = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)

@@ -6,8 +6,6 @@ recreated pod does, the command fails instead of emptying it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.databases import drop_databases, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -15,10 +13,13 @@ from kingbus_node.dbserver.dba.position import read_position, reset_gtids
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.attach import stop_writes
 from kingbus_node.jobs.copies.cluster import ClusterView
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.server_ids import refuse_source
+from kingbus_node.jobs.recovery.rewind.discarding import DiscardedData, imported_gtids
 
 
 def has_cluster_history(session: DbaSession, cluster: ClusterView) -> bool:
@@ -51,7 +52,10 @@ class Replacement:
             )
         refuse_source(session, session.variables(), cluster)
         refuse_if_in_use(session, session.variables(), [cluster.source], Use.FENCED)
-        if has_cluster_history(session, cluster) and (errant := cluster.errant_gtids(session, read_position(session))):
+        if not has_cluster_history(session, cluster):
+            return
+        position, imported = read_position(session), imported_gtids(session, cluster)  # `confirm` judges the latter
+        if errant := cluster.errant_gtids(session, position.beyond(imported) if imported else position):
             raise OperationError(
                 f"{self._name} has this cluster's data, and transactions that the cluster lacks: {errant}. Run "
                 f"{cluster.rebuild_command(self._name)}, which saves them first",
@@ -66,12 +70,16 @@ class Replacement:
         lines = [f"the database {name}, with {n} table{'' if n == 1 else 's'}" for name, n in counts.items()]
         return [*lines, f"its binlogs, with {read_position(session) or 'no GTIDs'}"]
 
-    def confirm(self, ask: Callable[[str], bool]) -> None:
+    def confirm(self, context: JobContext, options: FillOptions) -> None:
         """List what the server will lose, and raise OperationError unless the user agrees."""
         self._session.observer.note(f"{self._name} will get the source's data and accounts, and lose:")
         for line in self._listed:
             self._session.observer.note(f"  {line}")
-        if not ask(f"Delete all data on {self._name}?"):
+        discarded = DiscardedData(context, self._session, self._cluster, options)
+        discarded.announce()
+        if has_cluster_history(self._session, self._cluster):
+            discarded.refuse_if_unlogged()
+        if not context.confirm(f"Delete all data on {self._name}?"):
             raise OperationError(f"{self._name} was not replaced. To replace it without a question, add --yes")
 
     def empty(self) -> None:

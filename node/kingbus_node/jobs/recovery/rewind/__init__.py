@@ -6,6 +6,7 @@
 `joining`           their common end: the server gets its GTIDs, catches up, and is handed to the leader
 `source_comparison` compares the `affected` tables with the source, once the server has caught up
 `new_copy`          the data of a rebuild, in which the nodes' accounts get their present passwords
+`discarding`        names the data that only the server has, and refuses to delete any that is in no binlog
 `progress`          the record from which an interrupted command continues
 `returning_server`  the server's state and role, and how its writes are stopped
 `errant`            reads the errant transactions from its binlog

@@ -17,6 +17,8 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport, Proof
+from kingbus_node.jobs.recovery.inversion.transactions import Transaction
+from kingbus_node.jobs.recovery.rewind.discarding import DiscardedData
 from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 from kingbus_node.util.addresses import Address
 
@@ -30,9 +32,15 @@ class NewCopy:
         self.origin = str(options.backup or options.donor or "")  # '' for any
         self.report = FillReport()
 
-    def confirm(self) -> None:
-        """Raise OperationError unless the user wants the server's data deleted."""
+    def confirm(self, saved: Iterable[Transaction] = (), *, has_own_data: bool) -> None:
+        """Name the data that only the server has, and raise OperationError unless the user wants it deleted. `saved`
+        are its errant transactions. Without `has_own_data`, an earlier run has already begun to replace its data.
+        """
         address = self._server.address
+        discarded = DiscardedData(self._context, self._session, self._cluster, self._options)
+        discarded.announce()
+        if has_own_data:
+            discarded.refuse_if_unlogged(saved)
         if not self._context.confirm(f"Delete all databases and accounts on {address}?"):
             raise OperationError(f"{address} was not rebuilt. To rebuild it without a question, add --yes")
         self._session.tick()

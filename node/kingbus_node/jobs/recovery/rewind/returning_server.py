@@ -17,6 +17,7 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import change
 from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.access import AccessMode
+from kingbus_node.dbserver.facts.binlog_files import read_gtid_purged
 from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
@@ -136,7 +137,9 @@ class ReturningServer:
                 "as FLUSH ENGINE LOGS, and run the same command again once that has arrived"
             )
         # A source can fail before the cluster has its first transaction.
-        has_only_own_gtids = gtids.executed.writers() | gtids.applied.writers() <= {status.identity.name}
+        imported = read_gtid_purged(self.session)  # a rebuild protects those: see `discarding`
+        logged = gtids.executed.beyond(imported) if imported else gtids.executed
+        has_only_own_gtids = logged.writers() | gtids.applied.writers() <= {status.identity.name}
         if not self.shares_history and not (self.check.was_source and has_only_own_gtids):
             return (
                 "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "

@@ -192,7 +192,7 @@ class RejoinRun:
                 return
         self._joiner.require_account()
         is_vacated = earlier.phase is RejoinPhase.COPYING
-        position = copy.fill(copy.confirm if is_vacated else lambda: self._vacate(earlier, copy.confirm))
+        position = copy.fill(lambda: copy.confirm(has_own_data=False) if is_vacated else self._vacate(earlier, copy))
         self.result.action = "rebuilt"
         if position is None:
             self._observer.note("If the copy lacks transactions that the server wrote, it now gets another server_id.")
@@ -211,7 +211,7 @@ class RejoinRun:
         status = ReplicaChannel(self._session, default=True).status()
         return status is not None and bool(status.applier_error.code)
 
-    def _vacate(self, earlier: RejoinProgress, confirm: Callable[[], None]) -> None:
+    def _vacate(self, earlier: RejoinProgress, copy: NewCopy) -> None:
         """Save the errant transactions, and take the server out of use."""
         server = self._server
         server.settle()
@@ -220,7 +220,7 @@ class RejoinRun:
         with self._list_errant() if is_readable else contextlib.nullcontext() as errant:
             if errant and errant.problem and errant.problem.obstacle is Obstacle.NOT_IN_BINLOG:
                 self._observer.note(f"Not all of them can be saved: {errant.problem}.")
-            confirm()
+            copy.confirm(errant.transactions if errant else (), has_own_data=not earlier.has_copy(""))
             if errant and errant.transactions:
                 self._save(errant)
         server.isolate(fence=True)
