@@ -277,6 +277,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "saved_bytes": "Bytes that the table filter kept this node from sending to the replica, over all its "
         "connections.",
         "old_password": "The client has logged in with a password that is no longer its user's current one.",
+        "stale_login": "Why the client would be refused if it reconnected: its user has another `password` or "
+        "`auth_string`, has lost the `privilege` to replicate, or now needs `tls`. Null if no reason is known.",
         "only_there": "Errant transactions: GTIDs of a current or former source that the replica has and the cluster "
         "does not. MySQL only.",
     },

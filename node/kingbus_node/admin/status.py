@@ -147,6 +147,7 @@ def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPo
         saved_bytes=report.saved_before + report.saved_bytes,
         report_port=report.report_port or None,
         old_password=report.old_password,
+        stale_login=report.stale_login or None,
     )
 
 

@@ -4,6 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import StrEnum
+
+
+class StaleLogin(StrEnum):
+    """The reason why a connected client could not log in and replicate again. Later releases may add others."""
+
+    PASSWORD = "password"
+    AUTH_STRING = "auth_string"  # likewise, but the nodes have only a hash of the current password
+    PRIVILEGE = "privilege"
+    TLS = "tls"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +51,7 @@ class Replica:
     saved_bytes: int = 0
     report_port: int | None = None
     old_password: bool = False
+    stale_login: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from decimal import Decimal
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve.sql.privileges import ALL, Privileges
 from kingbus_node.wire import limits
+from kingbus_node.wire.auth import Account
 from kingbus_node.wire.commands import Registration
 
 _LEADING_INTEGER = re.compile(rb"\s*[+-]?\d{1,20}")
@@ -25,8 +26,9 @@ class ConnectionInfo:
     host: str = ""  # the client's address
     port: int = 0
     user: str = ""  # the account that logged in
-    password_hash: bytes | None = field(default=None, repr=False)  # the `native_hash` of its password, if known
+    credential: Account | None = field(default=None, repr=False)  # the hashes of the password that it has sent
     has_old_password: bool = False  # that is no longer the user's password; a dump learns this within a second
+    stale_login: str = ""  # the `StaleLogin` for which a new dump would be refused; learnt likewise
     tls: str = ""  # the protocol, such as "TLSv1.3"; '' without TLS
     tls_cipher: str = ""
     compression: str = ""  # the algorithm; '' without compression

@@ -39,6 +39,7 @@ class ReplicaReport:
     by_gtid: the replica uses GTID auto-positioning.
     error, needs_purged: the error that ended the dump, or '', and whether it was for purged binlogs.
     old_password: the client has logged in with a password that is no longer its user's current one.
+    stale_login: the `StaleLogin` for which the client would be refused if it reconnected, or ''.
     forgotten: an administrator removed the replica at last_seen. The record stays so that other nodes learn of it.
     """
 
@@ -76,6 +77,7 @@ class ReplicaReport:
     saved_bytes: int = 0
     saved_before: int = 0
     old_password: bool = False
+    stale_login: str = ""
 
     @property
     def identity(self) -> str:
@@ -83,9 +85,13 @@ class ReplicaReport:
         return self.uuid or (f"server-{self.server_id}" if self.server_id else "")
 
     @property
+    def may_be_server(self) -> bool:
+        """Whether the dump may be a server's: those have an identity, and wait for more events."""
+        return 0 < len(self.identity) <= _UUID_LENGTH and not self.once
+
+    @property
     def is_filtered_replica(self) -> bool:
-        """Whether the dump is filtered and may be a server's: those have an identity, and wait for more events."""
-        return bool(self.tables) and 0 < len(self.identity) <= _UUID_LENGTH and not self.once
+        return bool(self.tables) and self.may_be_server
 
 
 _MAX_DISCONNECTED: Final = 1000  # the most disconnected replicas to keep
@@ -307,6 +313,11 @@ class ConnectionTable:
             started, self._filtered = self._filtered, {}
             dumps = self._dumps() if connected else ()
             return {report.identity: report.user for report in dumps if report.is_filtered_replica} | started
+
+    def stale_logins(self) -> dict[str, str]:
+        """Return the `stale_login` of each connected replica that has one, by identity."""
+        with self.lock:
+            return {one.identity: one.stale_login for one in self._dumps() if one.stale_login and one.may_be_server}
 
     def forget(self, identity: str) -> bool:
         """Hide a disconnected replica from the status, at an administrator's request. Return False if it is unknown."""

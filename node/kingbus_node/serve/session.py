@@ -375,8 +375,8 @@ class ClientSession:
         unencrypted = account is not None and account.require_tls and not self.info.tls
         if step.outcome is Outcome.ACCEPTED and account is not None and not unencrypted:
             self.info.user = user
-            self.info.password_hash = login.matched.native
-            self.info.has_old_password = account.has_replaced(login.matched.native)
+            self.info.credential = login.matched
+            self.info.has_old_password = account.has_replaced(login.matched)
             self.info.privileges = account.privileges
             self.info.require_tls = account.require_tls
             self.info.tables, self.info.uncompress_events = account.tables, account.uncompress_events

@@ -42,6 +42,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
+from kingbus_node.api.replicas import StaleLogin
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve.sql.privileges import ALL, Privilege, Privileges, privileges_of
 from kingbus_node.util.reloading import ReloadingFile
@@ -93,9 +94,26 @@ class User(Account):
     uncompress_events: bool = False
     files: tuple[Path, ...] | None = None
 
-    def has_replaced(self, password_hash: bytes | None) -> bool:
-        """Return whether the password with this `native_hash` is known not to be the user's current one."""
-        return None not in (password_hash, self.native) and password_hash != self.native
+    def has_replaced(self, credential: Account) -> bool:
+        """Return whether the password of an earlier login is not, or cannot be shown to be, the user's current one."""
+        return not _has_same_password(self, credential)
+
+    def why_stale(self, credential: Account, *, has_tls: bool) -> StaleLogin | None:
+        """Return why a replica that logged in earlier with `credential` would be refused now, or None."""
+        if Privilege.REPLICATION_SLAVE not in self.privileges:  # also while the password file is missing
+            return StaleLogin.PRIVILEGE
+        if self.require_tls and not has_tls:
+            return StaleLogin.TLS
+        if any(_has_same_password(valid, credential) for valid in (self, *self.further)):
+            return None
+        has_plaintext = self.empty or None not in (self.native, self.sha2)  # an auth_string gives only one of them
+        return StaleLogin.PASSWORD if has_plaintext else StaleLogin.AUTH_STRING
+
+
+def _has_same_password(first: Account, second: Account) -> bool:
+    """Return whether two accounts have a hash in common. Hashes of different plugins or salts prove nothing."""
+    pairs = (first.native, second.native), (first.sha2, second.sha2), (first.sha2_stored, second.sha2_stored)
+    return (first.empty and second.empty) or any(one is not None and one == other for one, other in pairs)
 
 
 class UsersError(Exception):
@@ -516,7 +534,7 @@ class Users:
         for user, account in accounts.items():
             account.tables = self._tables or account.tables
             old = self._accounts.get(user)
-            if old is not None and old.sha2_stored == account.sha2_stored and account.sha2 is None:
+            if old is not None and account.sha2_stored is not None and old.sha2_stored == account.sha2_stored:
                 account.sha2 = old.sha2  # keep the hash that full authentication has cached
         self._accounts = accounts
         return accounts, _decoys(accounts.values())

@@ -84,7 +84,7 @@ class _Reported(NamedTuple):
     acknowledgements: int
     gtids_entry: int  # after which the reported GTID set ends
     racing: bool
-    old_password: bool
+    login: tuple[bool, str]  # `has_old_password` and `stale_login`
 
 
 _Positions = dict[int, _Reported]  # by connection
@@ -345,8 +345,11 @@ class Worker:
             return {}
         for dump in dumps:
             info, user = dump.info, self._server.users.find(dump.info.user)
-            info.has_old_password = user is not None and user.has_replaced(info.password_hash)
-            if user is not None and (user.tables, user.uncompress_events) != (info.tables, info.uncompress_events):
+            if user is None or info.credential is None:  # the dump of a removed user is about to end
+                continue
+            info.has_old_password = user.has_replaced(info.credential)
+            info.stale_login = str(user.why_stale(info.credential, has_tls=bool(info.tls)) or "")
+            if (user.tables, user.uncompress_events) != (info.tables, info.uncompress_events):
                 if dump.stop is None:
                     logger.info("ending dump %d: the filter or uncompress_events of %r changed", dump.id, info.user)
                 dump.request_stop(StopReason.USER_CHANGED)
@@ -375,9 +378,9 @@ class Worker:
             index = dump.index
             last = reported.get(dump.id)
             dump.racing = min(index - (0 if last is None else last.entry), end - index) >= _RACING_ENTRIES
-            acks = dump.acknowledged.count
+            acks, login = dump.acknowledged.count, (dump.info.has_old_password, dump.info.stale_login)
             position = current[dump.id] = _Reported(
-                dump.file, dump.position, index, acks, min(index, end), dump.racing, dump.info.has_old_password
+                dump.file, dump.position, index, acks, min(index, end), dump.racing, login
             )
             if last == position:
                 continue
@@ -423,6 +426,7 @@ def _report_of(dump: Dump, gtid_sent: str = "") -> ReplicaReport:
         tables=tables if len(tables) <= _MAX_FILTER_REPORT else f"{tables[: _MAX_FILTER_REPORT - 1]}…",
         saved_bytes=dump.saved_bytes,
         old_password=info.has_old_password,
+        stale_login=info.stale_login,
     )
 
 
