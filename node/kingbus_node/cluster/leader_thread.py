@@ -19,6 +19,7 @@ class LeaderThread:
         self.term: LeaderTerm | None = None
         self.is_stopping = False
         self._work = work
+        self._is_finished: Callable[[], bool] = bool
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
@@ -31,6 +32,10 @@ class LeaderThread:
             self.changed.notify_all()
         if self._thread.is_alive():
             self._thread.join(timeout)
+
+    def stop_when(self, condition: Callable[[], bool]) -> None:
+        """End the thread instead of beginning the work of a new term, if `condition` holds at that time."""
+        self._is_finished = condition
 
     def set_term(self, term: LeaderTerm | None) -> None:
         """Record a change of leadership without blocking. This is a `TermListener`."""
@@ -52,6 +57,6 @@ class LeaderThread:
             with self.changed:
                 self.changed.wait_for(lambda: self.is_stopping or not (self.term is None or self.term.ended))
                 term = self.term
-            if self.is_stopping or term is None:
+            if self.is_stopping or term is None or self._is_finished():
                 return
             self._work(term)

@@ -35,8 +35,16 @@ def release_source(topology: Topology, cluster: Cluster, managers: Sequence[Lead
     """
     if not topology.is_managed or cluster.is_new:
         return
-    # The leader of a later term manages the source again, so an earlier release does not count.
-    while topology.metadata.released_term != cluster.term:
+    term = cluster.term
+
+    def is_released() -> bool:  # a release in an earlier term does not count: the next leader has undone it
+        return topology.metadata.released_term >= term
+
+    # This node may be elected when the leader exits. It must not undo the release, because it is about to lose its
+    # quorum and could not repeat it.
+    for thread in managers:
+        thread.stop_when(is_released)
+    while not is_released():
         try:
             leader_term = cluster.leader_term()
             _stop_managing(topology, managers)
