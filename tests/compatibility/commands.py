@@ -146,6 +146,15 @@ def forget_filtered_needs_a_leader_that_has_it(
     assert status == (501 if _predates_backups(mixed, leader) else 404)
 
 
+@_forwards("order/record_comparison")
+def record_comparison_needs_a_leader_that_has_it(
+    _mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
+) -> None:
+    body = {"identity": "server_id:9", "seconds": 1, "equal": True}
+    status, _ = follower.request("POST", "/v1/source/comparisons", body)
+    assert status == (501 if leader.version is Version.OLD else 404)
+
+
 @_forwards("order/dismiss_errant")
 def dismiss_errant_needs_a_leader_that_has_it(
     mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode

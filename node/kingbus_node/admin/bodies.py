@@ -177,6 +177,15 @@ class RejoinCheckRequest(_Body):
     server_id: int = Field(ge=0, lt=2**32, description="Its server_id.")
 
 
+class ComparisonRequest(_Body):
+    """The result of `kingbus replicas verify` on a candidate."""
+
+    identity: str = Field(description="`uuid:` and its server_uuid; on MariaDB, `server_id:` and its server_id.")
+    seconds: float = Field(ge=0, allow_inf_nan=False, description="How long ago the comparison began.")
+    equal: bool = Field(description="Whether it equals the source. If not, it is no longer promotable.")
+    clear_mark: bool = Field(default=False, description="If it is equal, forget that it may lack rows.")
+
+
 class PurgeRequest(_Body):
     """A request to purge binlog files. It needs either ``to`` or ``before``."""
 

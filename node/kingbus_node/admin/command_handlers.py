@@ -160,6 +160,11 @@ class CommandHandlers:
         check = partial(self._commands.check_rejoin, body.server, body.identity, str(body.server_id))
         return json_response(RejoinCheck, await self._run(request, check))
 
+    async def record_comparison(self, request: web.Request) -> web.Response:
+        body = await bodies.read_body(request, bodies.ComparisonRequest)
+        record = partial(self._commands.record_comparison, body.identity, body.seconds, body.equal, body.clear_mark)
+        return await self._run_no_content(request, record)
+
     async def dismiss_errant(self, request: web.Request) -> web.Response:
         return await self._run_no_content(request, lambda: self._commands.dismiss_errant(request.match_info["id"]))
 

@@ -257,7 +257,8 @@ class AdminCommands:
     @_on_leader("promote")
     def promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> PromotionResult:
         """Promote `to`, or else the first promotable candidate. With `accept_loss`, even if commits may be lost."""
-        return self._failover.dry_run(to) if dry_run else self._failover.promote(to, accept_loss=accept_loss)
+        run = self._failover.dry_run if dry_run else self._failover.promote
+        return run(to, accept_loss=accept_loss)
 
     @_on_leader("drain")
     def drain(self, server: str, undo: bool) -> DrainResult:
@@ -281,6 +282,12 @@ class AdminCommands:
         """End the alert about a file of errant transactions."""
         leader_term = self._cluster.leader_term()
         self._ingest.metadata.commit(leader_term, lambda old: with_dismissed(old, file_id), "the dismissal")
+
+    @_on_leader("record_comparison")
+    def record_comparison(self, identity: str, seconds: float, equal: bool, clears_mark: bool) -> None:
+        """Record that a candidate was compared with the source."""
+        leader_term = self._cluster.leader_term()
+        self._failover.doubts.record_comparison(leader_term, identity, seconds, equal=equal, clears_mark=clears_mark)
 
     @_on_leader("forget_filtered")
     def forget_filtered(self, replica: str) -> None:

@@ -305,6 +305,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "ServerHealth": {
         "restarts": "How often the source has restarted in the last 10 minutes, without a drain; 0 for the others.",
+        "compared_at": "When `kingbus replicas verify` last compared it with the source, as Unix time; null if never.",
         "rejoin": "The last automatic rejoin of a former source; null for another server, or if rejoining is manual.",
         "behind": "Whether a replica has not yet applied a transaction that the log had 10 s ago. It can still be "
         "promoted.",

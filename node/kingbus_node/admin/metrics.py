@@ -114,6 +114,9 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     text = "Managed servers that have errant transactions. Leader only, with source.failover on."
     errant = sum(bool(server.errant_gtids) for server in servers)
     yield gauge("managed_servers_errant", text, errant if servers else None)
+    text = "When each candidate was last compared with the source, as Unix time; 0 if never. Leader only."
+    compared = [(server.server, server.compared_at or 0) for server in servers if server.role != "source"]
+    yield _gauges("candidate_last_comparison_timestamp_seconds", text, "server", compared)
     text = "Former sources whose automatic rewind was refused. Leader only, with source.failover on."
     refused = sum(server.rejoin is not None and server.rejoin.state is RejoinState.REFUSED for server in servers)
     yield gauge("managed_servers_rewind_refused", text, refused if servers else None)

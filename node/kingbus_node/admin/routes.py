@@ -89,6 +89,8 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               body=bodies.RejoinRequest, by="leader", former_path="/v1/source/readmit"),
         Route("POST", "/v1/source/rejoin/check", "Check that a server may be rewound or rebuilt, and change nothing",
               commands.check_rejoin, RejoinCheck, bodies.RejoinCheckRequest, by="leader"),
+        Route("POST", "/v1/source/comparisons", "Record that a candidate was compared with the source",
+              commands.record_comparison, body=bodies.ComparisonRequest, by="leader"),
         Route("GET", "/v1/source/errant/{id}", "Download the errant transactions that an automatic rewind has saved",
               queries.errant_file, media=BINLOG),
         Route("POST", "/v1/source/errant/{id}/dismiss", "End the alert about saved errant transactions",

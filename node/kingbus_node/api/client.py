@@ -152,6 +152,10 @@ class AdminClient(AdminConnection):
         body = {"server": server, "identity": identity, "server_id": server_id}
         return self._typed(RejoinCheck, self._command("POST", "/v1/source/rejoin/check", body))
 
+    def record_comparison(self, identity: str, seconds: float, *, equal: bool, clear_mark: bool) -> None:
+        body = {"identity": identity, "seconds": seconds, "equal": equal, "clear_mark": clear_mark}
+        self._command("POST", "/v1/source/comparisons", body)
+
     def saved_errant(self) -> Sequence[SavedErrant]:
         """Return this part of the status, to which `last_json` is reduced too."""
         self.last_json = self._typed(dict, self._get("/v1/status?local=true")).get("saved_errant")

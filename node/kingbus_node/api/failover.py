@@ -52,6 +52,7 @@ class ServerHealth:
     behind: bool = False
     rejoin: AutomaticRejoin | None = None
     restarts: int = 0
+    compared_at: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

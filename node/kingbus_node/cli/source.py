@@ -185,7 +185,8 @@ def show_primary(client: AdminClient, form: Format) -> None:
 @click.option(
     "--accept-loss",
     is_flag=True,
-    help="Promote even if the source failed while unprotected. Commits that clients saw succeed may be lost.",
+    help="Promote even if the source failed while unprotected, or if the candidate may lack rows. Commits that "
+    "clients saw succeed may be lost.",
 )
 @output_option
 @with_client

@@ -17,7 +17,7 @@ from kingbus_node.api.binlogs import Storage
 from kingbus_node.api.client import AdminClient
 from kingbus_node.api.cluster import CopyProgress, Gtid, Member, QueryConnections, Status
 from kingbus_node.api.connection import AdminError, NoResponseError
-from kingbus_node.api.failover import LastFailover, LastPromotion, Protection, SavedErrant
+from kingbus_node.api.failover import LastFailover, LastPromotion, Protection, SavedErrant, ServerHealth
 from kingbus_node.api.replicas import Replica
 from kingbus_node.api.source import Source
 from kingbus_node.cli.archive import backup_rows, format_recoverable
@@ -143,6 +143,7 @@ def report(status: Status) -> Report:
             **numbered("Warning", source.warnings),
             **retention_rows(source),
             **_protection_rows(status.protected, health),
+            **_comparison_rows(status.servers),
             **_promotion_rows(status.last_failover, status.later_promotion),
             **_saved_errant_rows(status.saved_errant),
             **({"Archive": format_recoverable(archive), **backup_rows(archive)} if archive else {}),
@@ -213,6 +214,16 @@ def _protection_rows(protected: Protection | None, health: HealthLines) -> dict[
         return {}
     reasons = health.join_unprinted(protected.reasons)
     return {"Protected": "yes" if protected.state == "protected" else f"no: {reasons}" if reasons else "no"}
+
+
+def _comparison_rows(servers: Sequence[ServerHealth]) -> dict[str, str]:
+    """Say when each candidate was last compared with the source, once any managed server has been."""
+    times = [
+        f"{text(one.server)} {ago(one.compared_at) if one.compared_at else 'never'}"
+        for one in servers
+        if one.role != "source"
+    ]
+    return {"Last compared": ", ".join(times)} if times and any(one.compared_at for one in servers) else {}
 
 
 def _promotion_rows(failover: LastFailover | None, promotion: LastPromotion | None) -> dict[str, str]:

@@ -3,12 +3,16 @@
 A server becomes one when a node starts a filtered dump for it, and `Metadata.filtered_replicas` lists it from then on
 (`filtered_recorder`). Only a command that has replaced its data, or an administrator, removes it from that list.
 A server whose channel names a filtered user counts too, since it will be one as soon as it connects.
+
+The same list holds the candidates that *may* lack rows for another reason, with a `Doubt` in place of the user. A
+comparison can clear those, too. Earlier releases take them for filtered replicas, and so do not promote them either.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final
 
 from kingbus_node.store.metadata import Changes, FilteredReplica, Metadata, without_member
@@ -16,6 +20,39 @@ from kingbus_node.util.eviction import choose_eviction
 
 MAX_RECORDED: Final = 500
 """Some CDC clients take a new identity for each connection, and every segment's header repeats the metadata."""
+
+
+class Doubt(StrEnum):
+    """A reason why a server's GTIDs may not imply its rows. The values are stored in the log."""
+
+    FILTER = "(a replication filter)"
+    IGNORED_ERRORS = "(ignored errors)"
+    DATA_ERROR = "(a replication error)"
+    CRASH = "(a crash)"
+    IMPORT = "(an import)"
+    DIFFERS = "(a difference)"
+
+    def describe(self, server: object, source: object) -> str:
+        """Return the reason and its remedy, to follow the server's name."""
+        verify = f"`kingbus replicas verify {server} --clear-mark`"
+        rebuild = f"`kingbus source rejoin {server} --rebuild --from {source}`"
+        if self is Doubt.DIFFERS:
+            return f"differs from the source. Rebuild it with {rebuild}, or repair it and run {verify}"
+        if self is Doubt.IMPORT:
+            return (
+                f"has missed an import that bypassed the source's binlog. When the import has finished, run {rebuild}. "
+                f"If you have loaded the same dump on both servers, run {verify} instead"
+            )
+        return f"may lack rows, because {_CAUSES[self]}. To compare it with the source, run {verify}"
+
+
+_CAUSES: Final = {
+    Doubt.FILTER: "it has run with a replication filter",
+    Doubt.IGNORED_ERRORS: "it was set to ignore replication errors",
+    Doubt.DATA_ERROR: "a replicated transaction did not match its data",
+    Doubt.CRASH: "it has restarted without a drain while innodb_flush_log_at_trx_commit was not 1",
+}
+_DOUBTS: Final = {doubt.value: doubt for doubt in Doubt}
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,15 +85,35 @@ def find_filtered(
     `channel_users` are those with which it is configured to replicate from this cluster.
     """
     replica = replica_id(identity)
-    if (user := dict(metadata.filtered_replicas).get(replica)) is not None:
+    if (user := _filtered_users(metadata).get(replica)) is not None:
         return Filtered(replica, user, is_recorded=True)
     return next((Filtered(replica, user, is_recorded=False) for user in channel_users if user in filtered_users), None)
+
+
+def _filtered_users(metadata: Metadata) -> dict[str, str]:
+    return {replica: user for replica, user in metadata.filtered_replicas if user not in _DOUBTS}
+
+
+def find_doubt(metadata: Metadata, identity: str) -> Doubt | None:
+    """Return the recorded doubt about the server with this `ServerIdentity.key`, or None."""
+    return _DOUBTS.get(dict(metadata.filtered_replicas).get(replica_id(identity), ""))
+
+
+def with_doubt(metadata: Metadata, identity: str, doubt: Doubt) -> Changes:
+    """Return the change that records a doubt. It replaces an earlier one only if it calls for a rebuild."""
+    if find_doubt(metadata, identity) and doubt not in (Doubt.IMPORT, Doubt.DIFFERS):
+        return {}
+    return with_filtered(metadata, {replica_id(identity): doubt.value})
+
+
+def without_doubt(metadata: Metadata, identity: str) -> Changes:
+    return without_filtered(metadata, replica_id(identity)) if find_doubt(metadata, identity) else {}
 
 
 def unrecorded(metadata: Metadata, replicas: Mapping[str, str]) -> dict[str, str]:
     """Return those of `replicas`, which has the user of each ID, that the metadata should list and does not."""
     # The source replicates from nobody: a client has borrowed its identity. MySQL's replicas always send their UUID.
-    skipped = {*dict(metadata.filtered_replicas), replica_id(metadata.source.identity)}
+    skipped = {*_filtered_users(metadata), replica_id(metadata.source.identity)}
     needs_uuid = metadata.source.identity.startswith("uuid:")
     return {
         replica: user

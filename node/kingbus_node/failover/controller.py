@@ -14,6 +14,7 @@ The rules:
    source is added before it becomes writable, and is removed as soon as the condition stops holding.
 6. Each decision is a pure function of one `Observation`. A server is polled again before its clients are shut out.
 7. Once the source has left its address, applications are routed there only after a poll has identified it again.
+8. A candidate that was seen in a state that can skip rows is promoted only after a comparison or a rebuild (`doubts`).
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.failover.automatic import AutomaticFailover
 from kingbus_node.failover.decisions import requested_target
+from kingbus_node.failover.doubts import DoubtRecorder
 from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.faults import source_fault
@@ -50,7 +52,7 @@ from kingbus_node.failover.outlook import (
     server_health,
     warnings,
 )
-from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message
+from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message, describe_accepted_doubt
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.state import is_primary
@@ -91,6 +93,7 @@ class FailoverController:
         self.topology = Topology(live, log, cluster, ingest, filtered_users)
         self._runner = PromotionRunner(self.topology, ingest, switcher)
         self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
+        self.doubts = DoubtRecorder(self.topology)
         self._automatic = AutomaticFailover(self.topology, self._request_promotion)
         self._watch = OutageWatch(self.topology, cluster, ingest)
         self._drainer = Drainer(self.topology, switcher, self._request_promotion)
@@ -137,7 +140,7 @@ class FailoverController:
         if promotion is None:
             if (finished := self._find_finished(seen, to)) is not None:
                 return finished
-            target, former = self._choose_candidate(seen, to), seen.source
+            target, former = self._choose_candidate(seen, to, accept_loss=accept_loss), seen.source
             warning = seen.possible_loss()
             if warning is not None and not accept_loss:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
@@ -192,13 +195,16 @@ class FailoverController:
         except ServerError:
             return False
 
-    def dry_run(self, to: str | None) -> PromotionResult:
+    def dry_run(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         seen = self.topology.observe_for_promotion()
         if (finished := self._find_finished(seen, to)) is not None:
             return finished
-        target, former = self._choose_candidate(seen, to, dry_run=True), seen.source
+        target, former = self._choose_candidate(seen, to, accept_loss=accept_loss, dry_run=True), seen.source
         steps = planned_steps(self.topology, target, former, seen.reader.lag_seconds)
-        notes = [seen.possible_loss()]
+        notes = [
+            seen.possible_loss(),
+            seen.why_doubted(target, seen.status(target)) and describe_accepted_doubt(target),
+        ]
         if seen.status(former) is not None:
             with contextlib.suppress(ServerError), self.topology.connect(former) as server:
                 notes.append((sessions := server.long_writes()) and blocked_message(former, sessions))
@@ -258,13 +264,15 @@ class FailoverController:
                 leader_term, lambda old: Metadata.skipped.to([at for at in old.skipped if at != str(endpoint)])
             )
 
-    def _choose_candidate(self, seen: Observation, to: str | None, *, dry_run: bool = False) -> Address:
+    def _choose_candidate(
+        self, seen: Observation, to: str | None, *, accept_loss: bool, dry_run: bool = False
+    ) -> Address:
         seen.require_gtids()
         if not (seen.is_managed or (dry_run and self.topology.is_polled)):
             raise CommandRejected(
                 "cannot promote a server: source.failover.mode is off (docs/tasks/set-up-failover.md)"
             )
-        return requested_target(seen, None if to is None else self.topology.resolve(to))
+        return requested_target(seen, None if to is None else self.topology.resolve(to), accept_loss=accept_loss)
 
     def _progress(self, number: int) -> Progress:
         with self._changed:
@@ -337,7 +345,7 @@ class FailoverController:
         if not self.topology.is_managed:
             yield from (self._clear_metadata, self._reconciler.record_polls, self._reconciler.record_protection)
             return
-        yield self._reconciler.record_polls
+        yield from (self.doubts.record_signs, self._reconciler.record_polls)
         if self.topology.metadata.promotion is None:
             yield from (self._drainer.rejoin_returned, self._drainer.reconcile)
         if self.topology.metadata.promotion is not None:

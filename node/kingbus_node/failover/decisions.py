@@ -54,8 +54,8 @@ def decide_source(seen: Observation) -> SourceDecision:
             return SourceDecision()  # the reader compares its binlog with the log: MariaDB's GTIDs prove no history
         is_lax = not status.semi_sync_enforced and seen.reader.state is SourceState.CONNECTED
         return SourceDecision(SourceAction.ENFORCE_SEMI_SYNC if is_lax else None, takes_writes=True)
-    if status.upstream is not None and str(source) not in metadata.next_sources:
-        return SourceDecision(problem=f"not making the source {source} writable, because it is configured as a replica")
+    if text := seen.why_not_opened():
+        return SourceDecision(problem=text)
     was_open = metadata.writable in (Writable(str(source)), away)  # and not marked as closing by a switchover
     if was_open and status.mode_changed:
         text = f"{source} was fenced or made read-only outside Kingbus"
@@ -112,7 +112,7 @@ def _has_correct_mode(seen: Observation, endpoint: Address, status: PolledServer
         return True
     if _is_left_over(seen, endpoint, status):
         return False
-    stays_fenced = seen.is_detached(status) or bool(status.upstream.problem)
+    stays_fenced = seen.is_detached(status) or bool(status.upstream.problem) or seen.awaits_xa(endpoint)
     return status.access.mode is AccessMode.READ_ONLY or (status.access.mode is AccessMode.FENCED and stays_fenced)
 
 
@@ -164,9 +164,9 @@ def _is_stopped(seen: Observation, endpoint: Address) -> bool:
     return status is None or (status.upstream is not None and not status.upstream.running)
 
 
-def requested_target(seen: Observation, target: Address | None) -> Address:
-    """Return the server that `kingbus source promote` promotes: `target`, or else the first candidate that can be
-    promoted, and one that is not behind if possible. Raises CommandRejected.
+def requested_target(seen: Observation, target: Address | None, *, accept_loss: bool = False) -> Address:
+    """Return the server that `kingbus source promote` promotes: `target`, or else the preferred candidate that can be
+    promoted. With `accept_loss`, one that may lack rows is the last resort. Raises CommandRejected.
     """
     if target == seen.source:
         raise CommandRejected(f"{target} is already the source")
@@ -175,12 +175,38 @@ def requested_target(seen: Observation, target: Address | None) -> Address:
     # A failover waits for a candidate that is being repointed.
     passing = {Reason.REPOINTING} if seen.poll(seen.source).failed else set()
     obstacles = {Address.parse(c.server): [r for r in c.reasons if r not in passing] for c in seen.candidates()}
+    doubted = _only_doubted(seen)
+    accepted = doubted if accept_loss else []
     if target is not None:
-        if reasons := obstacles.get(target):
-            raise CommandRejected(f"{target} {'; '.join(reasons)}")
+        if (reasons := obstacles.get(target)) and target not in accepted:
+            advice = ". To promote it anyway, use --accept-loss" if target in doubted else ""
+            raise CommandRejected(f"{target} {'; '.join(reasons)}{advice}")
         return target
-    choices = seen.promotable() or [endpoint for endpoint, reasons in obstacles.items() if not reasons]
+    choices = seen.promotable() or [endpoint for endpoint, reasons in obstacles.items() if not reasons] or accepted
     if not choices:
         summary = "; ".join(f"{at} {reasons[0]}" for at, reasons in obstacles.items()) or "there are no candidates"
-        raise CommandRejected(f"no candidate can be promoted: {summary}")
-    return min(choices, key=lambda endpoint: seen.poll(endpoint).is_behind)
+        raise CommandRejected(f"no candidate can be promoted: {summary}{accept_doubt_advice(seen)}")
+    return min(choices, key=seen.preference)
+
+
+def _only_doubted(seen: Observation) -> list[Address]:
+    """Return the candidates whose only obstacle is that they may lack rows."""
+    doubted = []
+    for candidate in seen.candidates():
+        endpoint = Address.parse(candidate.server)
+        if (status := seen.status(endpoint)) is not None and (doubt := seen.why_doubted(endpoint, status)):
+            harmless = {doubt}
+            # The nodes refuse a replica that has missed an import. That is no obstacle if it has the whole log.
+            if status.upstream is not None and not status.upstream.lasting_problem and not seen.missing_count(endpoint):
+                harmless.add(status.upstream.problem)
+            if harmless.issuperset(candidate.reasons):
+                doubted.append(endpoint)
+    return doubted
+
+
+def accept_doubt_advice(seen: Observation) -> str:
+    """Return the sentence to append if the source has failed, and --accept-loss would find a candidate. Else ''."""
+    has_failed = seen.poll(seen.source).is_overdue or seen.is_stalled or seen.why_not_source()
+    if not has_failed or seen.promotable() or not _only_doubted(seen):
+        return ""
+    return ". If the source is lost, `kingbus source promote --accept-loss` promotes a candidate that may lack rows"

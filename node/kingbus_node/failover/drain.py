@@ -43,7 +43,7 @@ def drain_target(seen: Observation) -> Address | None:
     if seen.metadata.settings.stopped or seen.poll(seen.source).lost_gtids or seen.possible_loss():
         return None  # an administrator must decide
     ready = [endpoint for endpoint in seen.promotable() if not seen.poll(endpoint).is_behind]
-    return min(ready, key=seen.missing_count, default=None)
+    return seen.best_of(ready)
 
 
 @dataclass(slots=True)

@@ -45,8 +45,16 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
         server.stop_replication()
         server.enable_semi_sync()
 
-    def rejoin(server: ManagedServer) -> None:
+    def stop_writes(server: ManagedServer) -> None:
+        server.set_read_only()
         server.fence()
+
+    def make_writable(server: ManagedServer) -> None:
+        if candidate.has_lossy_flush:
+            server.flush_commits()
+        server.make_writable(events=events)
+
+    def rejoin(server: ManagedServer) -> None:
         server.disable_semi_sync()
         server.replicate(upstream, "PASSWORD", lambda: None)
         server.unfence()
@@ -56,10 +64,10 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
 
     seconds = {Stage.CHECK: check_seconds, Stage.DRAIN: lag, Stage.APPLY: apply_seconds}
     statements = {
-        Stage.READ_ONLY: statements_of(source, lambda server: server.set_read_only()),
+        Stage.READ_ONLY: statements_of(source, stop_writes),
         Stage.PREPARE: statements_of(candidate, prepare),
         Stage.RESET: statements_of(candidate, lambda server: server.reset_replication()),
-        Stage.WRITABLE: statements_of(candidate, lambda server: server.make_writable(events=events)),
+        Stage.WRITABLE: statements_of(candidate, make_writable),
         Stage.REJOIN: statements_of(source, rejoin),
     }
     return [

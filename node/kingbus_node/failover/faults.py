@@ -11,6 +11,7 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.failover.decisions import accept_doubt_advice
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found
 from kingbus_node.failover.protection import why_no_failover
@@ -138,8 +139,8 @@ def failover_obstacle(seen: Observation) -> Obstacle | None:
 
 
 def automatic_target(seen: Observation) -> Address | None:
-    """Return the candidate for an automatic failover: the one that has applied the most of the log. None if no failover
-    is due, or an answer or a candidate is still awaited. Raises CommandRejected if one is due, but there can be none.
+    """Return the candidate for an automatic failover. None if no failover is due, or an answer or a candidate is still
+    awaited. Raises CommandRejected if one is due, but there can be none.
     """
     if (fault := source_fault(seen)) is None or fault.left > 0:
         return None
@@ -151,7 +152,7 @@ def automatic_target(seen: Observation) -> Address | None:
             Obstacle.NO_GTIDS: str(why_no_failover(seen.state)),
             Obstacle.SINGLE_NODE: unconfirmed,
             Obstacle.UNPROTECTED: f"{fault.text}, and was not protected: to fail over anyway, {promote} --accept-loss`",
-            Obstacle.NO_CANDIDATE: f"{fault.text}, and no candidate can be promoted",
+            Obstacle.NO_CANDIDATE: f"{fault.text}, and no candidate can be promoted{accept_doubt_advice(seen)}",
             Obstacle.FUTILE: f"{fault.text}, and the last failovers did not help: remove the cause, or {promote}`",
         }
         raise CommandRejected(refusals[obstacle])
@@ -161,7 +162,7 @@ def automatic_target(seen: Observation) -> Address | None:
         if not outage.is_confirmed and outage.found is not Found.SOURCE:  # which takes logins, but hangs otherwise
             raise CommandRejected(unconfirmed)
     ready = [at for at in seen.promotable() if not (fault.kind is Kind.CRASHING and seen.poll(at).is_behind)]
-    return min(ready, key=seen.missing_count, default=None)
+    return seen.best_of(ready)
 
 
 def probation_changes(seen: Observation, fault: Fault) -> Changes:

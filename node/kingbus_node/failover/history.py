@@ -42,7 +42,8 @@ def announce_failover(
         reason = "the source did not hand over its last transactions"
     else:  # it failed less than a poll ago
         reason = "the source was unreachable"
-    protected = is_switchover or seen.is_protected
+    target = Address.parse(request.to)
+    protected = (is_switchover or seen.is_protected) and not seen.why_doubted(target, seen.poll(target).status)
     failover = StoredFailover(
         int(time.time()), str(former), request.to, reason, request.automatic, protected, request.number
     )

@@ -55,11 +55,22 @@ class LastPoll:
     log_gtids: ExecutedSet | None = None  # the log's GTIDs before the poll began
     earlier_gtids: ExecutedSet | None = None  # the log's GTIDs at least `MAX_LAG` before that
     ip: str | None = None  # at which the server answered
+    earlier_xa: frozenset[str] | None = None  # the `PolledServer.prepared_xa` of an earlier poll
 
     @property
     def current(self) -> PolledServer | None:
         """The server's status, if the last poll succeeded and is not stale."""
         return self.status if self.error is None and not self.is_stale else None
+
+    @property
+    def identity_key(self) -> str | None:
+        return None if self.status is None else self.status.identity.key
+
+    @property
+    def has_old_xa(self) -> bool:
+        """Whether a fenced replica may still have XA branches that were prepared before it was fenced."""
+        prepared = None if self.status is None else self.status.prepared_xa
+        return bool(prepared and (self.earlier_xa is None or prepared & self.earlier_xa))
 
     @property
     def is_stale(self) -> bool:
@@ -177,8 +188,14 @@ class _Poller:
                     server.close()
                     server = None
                 if self._is_comparable(self._endpoint, status):
+                    last = self.last_poll.status
                     self.last_poll = LastPoll(
-                        status, at=started, log_gtids=log_gtids, earlier_gtids=earlier_gtids, ip=self._ip
+                        status,
+                        at=started,
+                        log_gtids=log_gtids,
+                        earlier_gtids=earlier_gtids,
+                        ip=self._ip,
+                        earlier_xa=None if last is None else last.prepared_xa,
                     )
             except ServerError as error:
                 self._fail(error)

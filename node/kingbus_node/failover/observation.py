@@ -7,13 +7,15 @@ lost ones with a state from before it (`LastPoll.log_gtids`). No delay between t
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from kingbus_node.api.failover import Candidate
-from kingbus_node.cluster.filtered_replicas import find_filtered
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filtered
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.managed.requirements import describe_leftover_channel
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
@@ -116,6 +118,13 @@ class Observation:
             return f"the server at {self.source} is {status.identity.key}, but the source is {identity}"
         return ""
 
+    def why_not_opened(self) -> str:
+        """Return why Kingbus does not make the source writable once it is fenced, as after a restart, or ''."""
+        status = self.status(self.source)
+        if status is None or (upstream := status.upstream) is None or str(self.source) in self.metadata.next_sources:
+            return ""
+        return f"{self.source} {describe_leftover_channel(status.dialect, upstream.name, upstream.address)}"
+
     def recent_restarts(self) -> list[int]:
         poll = self.poll(self.source)
         if poll.status is None:
@@ -158,6 +167,52 @@ class Observation:
         users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
         found = find_filtered(self.metadata, status.identity.key, users, self.filtered_users)
         return None if found is None else found.describe(f"Run `kingbus source rejoin {endpoint} --rebuild`")
+
+    def sign_of_drift(self, endpoint: Address, status: PolledServer) -> Doubt | None:
+        """Return what a candidate's poll shows that can make it lack rows, whatever its GTIDs say later."""
+        if endpoint == self.source or status.unfinished or status.dialect.flavor is not self.state.flavor:
+            return None
+        executed, upstream = status.gtids.executed, status.upstream
+        is_copy = upstream is not None or self.was_source(endpoint, status.identity.key)
+        if is_copy and isinstance(executed, GtidSet) and self._unlogged_gtids() - executed:
+            return Doubt.IMPORT
+        if self.metadata.lossy_boots.get(str(endpoint), status.boot) != status.boot and executed:
+            return Doubt.CRASH
+        if upstream is None:
+            return None
+        if upstream.has_filters:
+            return Doubt.FILTER
+        if status.ignores_errors:
+            return Doubt.IGNORED_ERRORS
+        # The usual repair skips the transaction. Errant transactions explain the error, and a rewind compares.
+        return Doubt.DATA_ERROR if upstream.has_data_error and not self.errant_gtids(status) else None
+
+    def _unlogged_gtids(self) -> GtidSet:
+        """Return the GTIDs that a MySQL source has in no binlog. Its last poll shows them before the log does."""
+        unlogged, source = self.state.unlogged, self.poll(self.source).status
+        # Without semi-sync, the source may have purged transactions that are still on their way to the log.
+        if (
+            source is not None
+            and source.purged
+            and self.is_protected
+            and source.identity.key == self.metadata.source.key
+        ):
+            unlogged = unlogged | source.purged
+        return unlogged.beyond(self.state.executed)
+
+    def why_doubted(self, endpoint: Address, status: PolledServer | None) -> str | None:
+        """Return why a candidate may lack rows, with the remedy, or None. Only --accept-loss promotes such a server."""
+        if status is None:
+            return None
+        doubt = find_doubt(self.metadata, status.identity.key) or self.sign_of_drift(endpoint, status)
+        return None if doubt is None else doubt.describe(endpoint, self.source)
+
+    def awaits_xa(self, endpoint: Address) -> bool:
+        """Return whether a former source must stay fenced because of its prepared XA branches. MySQL lets a client
+        commit those in spite of super_read_only, and a transaction manager may still use this address.
+        """
+        poll = self.poll(endpoint)
+        return poll.has_old_xa and endpoint != self.source and self.was_source(endpoint, str(poll.identity_key))
 
     def is_detached(self, status: PolledServer) -> bool:
         return status.upstream is None or bool(self.errant_gtids(status))
@@ -229,6 +284,10 @@ class Observation:
         if (status := poll.status) is not None:
             if filtered := self.why_filtered(endpoint, status):
                 reasons.insert(0, filtered)
+            if doubted := self.why_doubted(endpoint, poll.current):
+                # Other problems must be fixed before a comparison, but a missed import causes them.
+                is_cause = self.sign_of_drift(endpoint, status) is Doubt.IMPORT and not status.is_drained
+                reasons.insert(0 if is_cause else len(reasons), doubted)
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
             if status.identity.key in (*others, source_identity(self.state)):
                 reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
@@ -238,6 +297,17 @@ class Observation:
     def promotable(self) -> list[Address]:
         """Return the candidates that can be promoted, in the configured order."""
         return [Address.parse(candidate.server) for candidate in self.candidates() if candidate.able]
+
+    def preference(self, endpoint: Address) -> tuple[bool, tuple[int, ...]]:
+        """Return a key that sorts the better candidate first: one that is not behind, and then the oldest release
+        series, because a server cannot be relied on to replicate from a newer one.
+        """
+        poll = self.poll(endpoint)
+        return poll.is_behind, () if poll.status is None else poll.status.dialect.series
+
+    def best_of(self, candidates: Iterable[Address]) -> Address | None:
+        """Return the preferred candidate that has applied the most of the log; None if there are none."""
+        return min(candidates, key=lambda at: (self.preference(at), self.missing_count(at)), default=None)
 
     def missing_count(self, endpoint: Address) -> int:
         """Return how many of the log's transactions a server of its flavor has not applied; 0 if that is unknown."""

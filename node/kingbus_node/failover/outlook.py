@@ -54,6 +54,8 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         *_reader_problems(seen),
         *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
     ]
+    if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
+        reasons.append(text)
     if seen.is_protected:
         if seen.poll(seen.source).failed or seen.is_stalled or seen.why_not_source():
             reasons.append(Reason.WAS_PROTECTED)
@@ -85,9 +87,18 @@ def warnings(seen: Observation) -> Iterator[str]:
                 f"{endpoint} takes no setting from an option file. If it runs with --no-defaults, it will be writable "
                 "after a crash: restart it without that option"
             )
+        if seen.awaits_xa(endpoint):
+            yield describe_awaited_xa(endpoint, seen.source)
     for endpoint in seen.promotable():
         if seen.poll(endpoint).is_behind:
             yield f"{endpoint} is more than {MAX_LAG:g} s behind: {BEHIND}"
+
+
+def describe_awaited_xa(endpoint: Address, source: Address) -> str:
+    return (
+        f"{endpoint} stays fenced while it has prepared XA transactions, because a client could commit them there. "
+        f"Commit them or roll them back on {source}, where XA RECOVER lists them"
+    )
 
 
 def server_health(seen: Observation) -> list[ServerHealth]:
@@ -98,9 +109,15 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             _server_health(seen, at, poll, obstacles.get(str(at), "")),
             rejoin=_rejoin(seen, at),
             restarts=len(seen.recent_restarts()) if at == seen.source else 0,
+            compared_at=_compared_at(seen, at),
         )
         for at, poll in seen.polls.items()
     ]
+
+
+def _compared_at(seen: Observation, endpoint: Address) -> int | None:
+    last = seen.metadata.comparisons.get(str(endpoint))
+    return last.time if last is not None and seen.poll(endpoint).identity_key in (None, last.identity) else None
 
 
 def _rejoin(seen: Observation, endpoint: Address) -> AutomaticRejoin | None:

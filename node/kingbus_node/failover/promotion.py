@@ -15,6 +15,7 @@ from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, 
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
+from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
 from kingbus_node.failover.blocked_applier import BlockedApplier
 from kingbus_node.failover.faults import Kind, source_fault
 from kingbus_node.failover.history import announce_failover
@@ -258,7 +259,7 @@ class PromotionRunner:
     def _stop_writes(
         self, leader_term: LeaderTerm, request: Promotion, source: Address, old: ManagedServer, progress: Progress
     ) -> bool:
-        """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
+        """Stop all writes on the source and wait for its last transactions. Return whether they all reached the log."""
         blockers = ""
         if (status := old.poll()).access.mode is AccessMode.READ_WRITE:  # otherwise it is already fenced or read-only
             if self._topology.observe().is_acknowledging(source):  # otherwise its commits hang until the promotion
@@ -274,6 +275,9 @@ class PromotionRunner:
                     progress.warnings.append(f"killed {blockers} on {source}")
                     old.fence(self._topology.deadline())
                 old.set_read_only(self._topology.deadline())
+                # A read-only server still logs XA PREPARE and FLUSH, and MySQL also XA COMMIT, among others.
+                old.fence(self._topology.deadline())
+                old.await_killed()
             final = old.poll()
         except QueryError as error:
             may_fence = status.is_drained or not self._topology.observe().is_acknowledging(source)
@@ -319,6 +323,11 @@ class PromotionRunner:
             *status.other_readers,
             *filter(None, [marked, filtered, status.backup, lost, errant and describe_errant(target, errant)]),
         ]
+        if doubted := seen.why_doubted(target, status):
+            if request.accept_loss:
+                progress.warnings.append(describe_accepted_doubt(target))
+            else:
+                reasons.append(doubted)
         if status.is_drained:
             reasons = [describe_drained(target)]
         if reasons:
@@ -349,6 +358,10 @@ class PromotionRunner:
             with progress.step(Stage.RESET, target):
                 if status.upstream is not None:
                     server.reset_replication(self._topology.deadline())
+            if status.has_lossy_flush and request is not None:
+                server.flush_commits(self._topology.deadline())
+                rest = "" if status.dialect.has_set_persist else ". Set that in its my.cnf too"
+                progress.warnings.append(f"set {FLUSH_AT_COMMIT} = 1 on {target}{rest}")
             server.enable_semi_sync(self._topology.deadline())
             with progress.step(Stage.CONNECT, target):
                 self._await_acknowledged(leader_term, target, server)
@@ -439,6 +452,10 @@ class PromotionRunner:
 
 def _not_ready(target: Address, waiting: str) -> CommandRejected:
     return CommandRejected(f"{target} is not ready for a switchover: {waiting}. Then try again")
+
+
+def describe_accepted_doubt(target: Address) -> str:
+    return f"{target} may lack rows that the other servers have. Save those rows before you rebuild any server"
 
 
 def blocked_message(source: Address, sessions: str) -> str:

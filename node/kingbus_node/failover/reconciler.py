@@ -132,7 +132,8 @@ class TopologyReconciler:
             self._fencing.discard(endpoint)
             if decision.action is ReplicaAction.MAKE_READ_ONLY:
                 server.set_read_only(self._topology.deadline())
-                server.unfence(self._topology.deadline())
+                if not seen.awaits_xa(endpoint):
+                    server.unfence(self._topology.deadline())
             else:
                 server.stop_writes(self._topology.deadline())
 

@@ -18,7 +18,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.dry_run import recorded_statements
 from kingbus_node.failover.history import close_rejoin
-from kingbus_node.failover.monitor import unapplied_gtids
+from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
 from kingbus_node.failover.repoint import await_connected, repoint
@@ -110,7 +110,8 @@ def rejoin_server(
         status = _verify_replicating(topology, endpoint, server, check_turn)
         if provisioning:
             return
-        server.unfence(topology.deadline())
+        if not topology.observe().with_poll(endpoint, LastPoll(status)).awaits_xa(endpoint):
+            server.unfence(topology.deadline())
     if not status.marks:  # at once, because whatever an administrator does to a replica must stay
         topology.record(leader_term, lambda old: close_rejoin(old, topology.config, endpoint, time.time()))
 

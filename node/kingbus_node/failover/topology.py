@@ -247,8 +247,9 @@ class Topology:
         status = server.poll()
         # A replica can have a transaction whose commit this node has not applied yet.
         leader_term.barrier(time.monotonic() + _COMMIT_TIMEOUT)
-        poll = LastPoll(status, at=started, log_gtids=log_gtids) if self.manages(endpoint) else LastPoll()
-        return self.observe().with_poll(endpoint, poll), status
+        seen = self.observe()
+        poll = LastPoll(status, at=started, log_gtids=log_gtids, earlier_xa=seen.poll(endpoint).earlier_xa)
+        return seen.with_poll(endpoint, poll if self.manages(endpoint) else LastPoll()), status
 
     def observe_for_promotion(self) -> Observation:
         """Wait for polls from which a candidate can be chosen, and for the repointing of the only ones that could."""

@@ -208,10 +208,17 @@ class StoredChannel(NamedTuple):
 
 
 class FilteredReplica(NamedTuple):
-    """A server that has been sent a filtered dump: see `cluster.filtered_replicas`."""
+    """A server that has been sent a filtered dump, or that may lack rows: see `cluster.filtered_replicas`."""
 
     replica: str  # its server_uuid; on MariaDB, "server-" and its server_id
-    user: str
+    user: str  # or a `Doubt`
+
+
+class LastComparison(NamedTuple):
+    """The last comparison of a candidate with the source: see `failover.doubts`."""
+
+    identity: str
+    time: int  # Unix seconds
 
 
 class Key(Generic[_T]):
@@ -303,6 +310,9 @@ class Metadata(Mapping[str, Json]):
     drained: Key[Sequence[str]] = Key("drained", ())  # as the source. If replaced, it rejoins once its drain has ended
     boots: Key[Mapping[str, Boot]] = Key("unproven_boots", {})
     exact_boots: Key[Mapping[str, Boot]] = Key("exact_boots", {})
+    # The start time of each candidate that does not flush its commits, so that a crash can lose rows but keep GTIDs.
+    lossy_boots: Key[Mapping[str, int]] = Key("lossy_boots", {})
+    comparisons: Key[Mapping[str, LastComparison]] = Key("comparisons", {})
     channels: Key[Mapping[str, StoredChannel]] = Key("upstreams", {})  # of each server that has been a replica
     last_account: Key[StoredAccount | None] = Key("upstream", None)  # of any candidate
     known_sources: Key[Mapping[str, KnownSource]] = Key("server_ids", {})  # past and present, by server_id

@@ -21,18 +21,20 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_drained
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
-from kingbus_node.dbserver.facts.sessions import ServerSession
+from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
 from kingbus_node.dbserver.managed.requirements import (
+    FLUSH_AT_COMMIT,
     passes_fence,
 )
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import wait_until
 from kingbus_node.util.wakeup import Wakeup
 
 RESPONSE_TIMEOUT: Final = 3.0
@@ -48,6 +50,8 @@ _LATE: Final = "the change was not made in time, and another node may be the lea
 _ACK_WAIT_STATE: Final = "semi-sync ACK"
 """Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
 _KILL_ROUNDS: Final = 20
+_KILLED_WAIT: Final = 1.0  # seconds
+_KILLED_POLL_INTERVAL: Final = 0.005
 
 
 class ServerDrained(Refused):
@@ -201,6 +205,14 @@ class ManagedServer(ABC):
         # Kill the semi-sync waiter last: MariaDB then reports success to all commits queued behind it.
         self._kill(read_clients(self._server, self.cluster), deadline)
 
+    def await_killed(self) -> None:
+        """Give the statements that `fence` has killed a moment to end. One that had begun to commit still does so."""
+
+        def have_ended() -> bool:
+            return not any(one.command == "Killed" and one.statement for one in read_sessions(self._server))
+
+        wait_until(have_ended, _KILLED_WAIT, _KILLED_POLL_INTERVAL)
+
     def stop_writes(self, deadline: float | None = None) -> None:
         """Stop the event scheduler and set read_only. `fence` alone keeps neither events nor administrators out.
         read_only is skipped while commits wait for an acknowledgement: it cannot be set, and they block later ones.
@@ -259,6 +271,10 @@ class ManagedServer(ABC):
 
     def disable_semi_sync(self, deadline: float | None = None) -> None:
         self._set_semi_sync(deadline, {[*self.dialect.semi_sync_settings][-1]: "0"})
+
+    def flush_commits(self, deadline: float | None = None) -> None:
+        """Make InnoDB flush its log at each commit: on MariaDB until the next restart, and on MySQL permanently."""
+        self.execute(deadline, f"SET {'PERSIST' if self.dialect.has_set_persist else 'GLOBAL'} {FLUSH_AT_COMMIT} = 1")
 
     def max_connections(self) -> int:
         return int(self._server.required_value("SELECT @@GLOBAL.max_connections"))

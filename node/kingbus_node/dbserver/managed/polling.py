@@ -10,6 +10,7 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.facts.access import ACCESS_VARIABLES, Access
+from kingbus_node.dbserver.facts.binlog_files import read_gtid_purged
 from kingbus_node.dbserver.facts.channels import ChannelStatus, channel_options, read_channels
 from kingbus_node.dbserver.facts.drain import DRAIN_VARIABLE, is_drained
 from kingbus_node.dbserver.facts.grants import read_grants
@@ -24,7 +25,14 @@ from kingbus_node.dbserver.managed.cluster_sessions import (
     describe_other_readers,
     describe_running_stop,
 )
-from kingbus_node.dbserver.managed.requirements import JUDGED_VARIABLES, promotion_blockers, refuse_member
+from kingbus_node.dbserver.managed.requirements import (
+    FLUSH_AT_COMMIT,
+    JUDGED_VARIABLES,
+    LOSSY_FLUSH,
+    ignores_errors,
+    promotion_blockers,
+    refuse_member,
+)
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream, retries_briefly, upstream_of
 from kingbus_node.dbserver.markers import has_unfinished_work, is_held_by_command, read_marks
@@ -80,6 +88,10 @@ def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) 
         scheduler_on=variables.get("event_scheduler", "ON") == "ON",
         disabled_events=disabled_events,
         is_full=int(status["threads_connected"]) >= int(variables["max_connections"]),
+        purged=read_gtid_purged(server),
+        ignores_errors=ignores_errors(variables),
+        has_lossy_flush=variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH,
+        prepared_xa=_prepared_xa(server) if channels and access.is_fenced and not dialect.is_mariadb else None,
         blockers=blockers,
         other_readers=other_readers,
         binlog_filters=(),
@@ -130,6 +142,17 @@ def _disabled_events(server: Queries) -> tuple[str, ...] | None:
     with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
         events = list_events(server, "STATUS <> 'ENABLED'", server.dialect.brief_query_prefix)
         return tuple(sorted(event.name for event in events))
+    return None
+
+
+def _prepared_xa(server: Queries) -> frozenset[str] | None:
+    """Return the transactions that belong to no session. Unlike XA RECOVER, this needs only PROCESS."""
+    with contextlib.suppress(Refused):  # `promotion_blockers` names the missing privilege
+        rows = server.query(
+            "SELECT trx_id FROM information_schema.INNODB_TRX "
+            "WHERE trx_mysql_thread_id = 0 AND trx_state = 'RUNNING' AND trx_rows_modified > 0"
+        )
+        return frozenset(str(row[0]) for row in rows)
     return None
 
 

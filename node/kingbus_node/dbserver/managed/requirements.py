@@ -20,12 +20,13 @@ MIN_SEMI_SYNC_TIMEOUT: Final = 7 * 86_400_000
 FLUSH_AT_COMMIT: Final = "innodb_flush_log_at_trx_commit"
 LOSSY_FLUSH: Final = ("0", "2")
 """With these values a crash loses transactions that the binlog keeps, which hides the loss."""
+NOT_DURABLE: Final = f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {FLUSH_AT_COMMIT} = 1, also in my.cnf"
 OPTIONAL_GRANT: Final = "SELECT ON performance_schema.*"
 """Lets the admin account on MySQL name the session that holds a lock, and read all settings of a replica."""
 SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
 SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
 JUDGED_VARIABLES: Final = ("replica_skip_errors", "replica_exec_mode", FLUSH_AT_COMMIT)
-"""The variables that `promotion_blockers` needs, besides `Dialect.required_for_failover`."""
+"""The variables that a poll judges, besides `Dialect.required_for_failover`."""
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
 
 
@@ -82,10 +83,21 @@ def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSy
     if missing := admin.missing(dialect.admin_privileges):
         # In the binlog, it would be errant on a candidate, and could stop replicas of other versions.
         yield f"lacks privileges for the admin account. Run there with sql_log_bin = 0: {admin.statement(missing)}"
-    if variables.get("replica_skip_errors", "OFF") != "OFF" or variables.get("replica_exec_mode") == "IDEMPOTENT":
+    if ignores_errors(variables):
         yield "ignores replication errors: check slave_skip_errors and replica_exec_mode"
-    if variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH:
-        yield f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {FLUSH_AT_COMMIT} = 1, also in my.cnf"
+
+
+def ignores_errors(variables: Variables) -> bool:
+    """Return whether a server, as a replica, goes on after a change that it could not apply."""
+    return variables.get("replica_skip_errors", "OFF") != "OFF" or variables.get("replica_exec_mode") == "IDEMPOTENT"
+
+
+def describe_leftover_channel(dialect: Dialect, name: str, address: object) -> str:
+    """Describe a replication channel on the source. Kingbus cannot tell that server from one that was demoted."""
+    return (
+        f"is configured as a replica of {address}, so Kingbus does not make it writable after a restart. To delete "
+        f"that channel, run there: {dialect.stop_replica(name)}; {dialect.delete_channel(name)}"
+    )
 
 
 def passes_fence(dialect: Dialect, grants: Grants) -> bool:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.access import Access
 from kingbus_node.dbserver.facts.gtids import ServerGtids
@@ -55,6 +56,10 @@ class PolledServer:
     is_drained: bool  # an administrator is about to stop it: see `facts.drain`
     is_held: bool  # see `is_held_by_command`
     marks: tuple[Mark, ...]  # why its data cannot be trusted; the graver one first
+    purged: GtidSet | None  # MySQL's gtid_purged, which an imported dump adds to
+    ignores_errors: bool  # see `requirements.ignores_errors`
+    has_lossy_flush: bool  # see `LOSSY_FLUSH`
+    prepared_xa: frozenset[str] | None  # InnoDB's ids of its prepared XA branches; None unless a fenced MySQL replica
     blockers: tuple[str, ...]  # why it cannot be the source; includes `binlog_filters`
     other_readers: tuple[str, ...]  # a message about other readers of its binlog, if there are any
     binlog_filters: tuple[str, ...]

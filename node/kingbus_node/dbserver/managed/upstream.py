@@ -14,6 +14,9 @@ from kingbus_node.util.addresses import Address
 _SHORT_RETRIES: Final = 30
 """Seconds. A receiver that retries for less than this may give up before Kingbus has repointed it."""
 
+_DATA_ERRORS: Final = (1007, 1008, 1032, 1049, 1050, 1051, 1054, 1060, 1061, 1062, 1091, 1146, 1451, 1452)
+"""The applier's errors for a missing or duplicate database, table, column, index or row."""
+
 
 class Receiver(Enum):
     """The state of a replica's connection to its source."""
@@ -41,6 +44,9 @@ class Upstream:
     receiver: Receiver = Receiver.CONNECTED
     channels: int = 1  # the number of its replication channels; the other fields describe the first
     options: Options = field(default_factory=dict)  # how it retries, and its TLS files and the like
+    name: str = ""  # of the channel
+    has_filters: bool = False  # on any channel
+    has_data_error: bool = False  # an applier has stopped at a change that does not match the server's data
 
     @property
     def address(self) -> Address:
@@ -71,6 +77,9 @@ def upstream_of(channels: Sequence[ChannelStatus], options: Options, *, has_list
         receiver=_receiver(first, gives_up=retries_briefly(options) and not cycles),
         channels=len(channels),
         options=options,
+        name=first.name,
+        has_filters=any(channel.filters for channel in channels),
+        has_data_error=any(channel.applier_error.code in _DATA_ERRORS for channel in channels),
     )
 
 

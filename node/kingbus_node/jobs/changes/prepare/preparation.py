@@ -22,6 +22,7 @@ from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.settings import change, run_while_read_only
 from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
 from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.dbserver.managed.requirements import describe_leftover_channel
 from kingbus_node.jobs.changes.prepare import auto_position, check, configuration, failover_off, foreign_semi_sync
 from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.candidates import refuse_unrelated
@@ -195,6 +196,9 @@ class _Preparation:
         self._plan_failover_off(admin)
         self._compare_session_defaults()
         self._describe_rewind(admin)
+        for channel in source.channels:
+            problem = describe_leftover_channel(source.dialect, channel.name, channel.address)
+            self._observer.note_once(f"Warning: {source.address} {problem};")
 
         self._write(files, files.write_without_failover)
         for server, statements in zip(self._servers, account_statements, strict=True):

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from http import HTTPStatus
 from pathlib import Path
 
-from kingbus_node.api.connection import NoResponseError
+from kingbus_node.api.connection import AdminError, NoResponseError, RefusedError
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import TableName, TablePattern
+from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.dbserver.dba.channel import channel_users
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -57,7 +60,8 @@ class _ReplicaCheck:
     def __init__(self, context: JobContext, request: VerifyReplicaRequest) -> None:
         self._client, self._request, self._observer = context.client, request, context.observer
         self._replica = Endpoint(context.login, request.server)
-        self._login = Login.read(request.source_defaults_file or context.defaults_file)  # for the other servers
+        other_file = request.source_defaults_file
+        self._login = context.login if other_file is None else Login.read(other_file)  # for the other servers
         self._sessions: list[DbaSession] = []  # on the replica, and on the server that it is compared against
         self._notes: list[str] = []
         self._unmatched = set(request.patterns)
@@ -71,6 +75,7 @@ class _ReplicaCheck:
                     session = DbaSession(login, address, self._observer, job=Job.VERIFY)
                     self._sessions.append(cleanup.enter_context(closing(session)))
             cluster, source = self._find_source()
+            started = time.monotonic()
             scope = self._choose_scope(cluster)
             self._prepare_marks()
             verdict = compare_servers(
@@ -87,6 +92,8 @@ class _ReplicaCheck:
                 raise OperationError(f"--table {min(self._unmatched)} matches no table that is replicated")
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
+            if cluster is not None and request.against in (None, cluster.source):
+                self._tell_cluster(cluster, verdict.outcome, scope, started)
             verdict.notes[:0] = self._notes
             return VerifyReplicaResult(request.against or source, verdict)
 
@@ -170,6 +177,29 @@ class _ReplicaCheck:
                     f"{replica.address} still has the mark that it {mark.reason}, so it is no candidate and no donor. "
                     f"To remove that, run `kingbus replicas verify {replica.address} --clear-mark`."
                 )
+
+    def _tell_cluster(self, cluster: ClusterView, outcome: Outcome, scope: Scope, started: float) -> None:
+        """Record the result for a candidate. `started` is the `time.monotonic` at which the comparison began."""
+        server, identity = self._request.server, read_identity(self._sessions[0]).key
+        is_equal = outcome is Outcome.EQUAL and scope.is_everything
+        doubt, clears = find_doubt(cluster.state.metadata, identity), is_equal and self._request.clears_mark
+        if (doubt or cluster.has_failover) and (is_equal or outcome is Outcome.DIFFERENT):
+            try:
+                self._client.record_comparison(identity, time.monotonic() - started, equal=is_equal, clear_mark=clears)
+            except AdminError as error:
+                if clears and doubt:
+                    raise OperationError(f"{server} equals the source, but keeps its mark: {error}") from error
+                if not isinstance(error, RefusedError) or error.status != HTTPStatus.NOT_FOUND:  # it is no candidate
+                    self._notes.append(f"The cluster has not recorded this result: {str(error).rstrip('.')}.")
+            else:
+                doubt = doubt if is_equal else Doubt.DIFFERS
+        if doubt and clears:
+            self._notes.append(f"Removed the mark that {server} may lack rows.")
+        elif doubt and is_equal:
+            command = f"`kingbus replicas verify {server} --clear-mark`"
+            self._notes.append(f"{server} still has the mark that it may lack rows. To remove that, run {command}.")
+        elif doubt:
+            self._notes.append(f"{server} cannot be promoted: it {doubt.describe(server, cluster.source)}.")
 
 
 def _stand_still_together(first: DbaSession, second: DbaSession) -> bool:

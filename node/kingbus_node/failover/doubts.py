@@ -1,0 +1,88 @@
+"""Keeps the log's record of the candidates that may lack rows, and of when each was compared with the source.
+
+A poll shows a replication filter only while it is set, but the rows that it has skipped stay missing. So the leader
+records each sign (`Observation.sign_of_drift`), and only a comparison or a rebuild removes that record.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+
+from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, with_doubt, without_doubt
+from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.topology import Topology
+from kingbus_node.store.metadata import Changes, LastComparison, Metadata
+from kingbus_node.util.errors import CommandRejected, Rejection
+
+logger = logging.getLogger(__name__)
+
+
+class DoubtRecorder:
+    """One thread calls `record_signs` in a loop. Any thread may call `record_comparison`."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._topology = topology
+        self._signs_at: dict[str, float] = {}  # the `LastPoll.at` of the last recorded sign, by identity
+
+    def record_signs(self, leader_term: LeaderTerm) -> None:
+        seen = self._topology.observe()
+        # Each poll counts once, so that one from before a rebuild or a comparison does not renew the doubt.
+        signs = {
+            endpoint: (poll.status.identity.key, doubt)
+            for endpoint, poll in seen.polls.items()
+            if poll.status is not None
+            and poll.at != self._signs_at.get(poll.status.identity.key)
+            and (doubt := seen.sign_of_drift(endpoint, poll.status))
+        }
+
+        def change(old: Metadata) -> Changes:
+            changes = Metadata.lossy_boots.to(lossy_boots(seen)) | without_doubt(old, old.source.identity)
+            for identity, doubt in signs.values():
+                changes |= with_doubt(old | changes, identity, doubt)
+            return changes
+
+        if seen.metadata.difference(change(seen.metadata)):
+            self._topology.record(leader_term, change)
+        for endpoint, (identity, doubt) in signs.items():
+            self._signs_at[identity] = seen.poll(endpoint).at
+            if find_doubt(seen.metadata, identity) is not find_doubt(self._topology.metadata, identity):
+                logger.warning("%s %s", endpoint, doubt.describe(endpoint, seen.source))
+
+    def record_comparison(
+        self, leader_term: LeaderTerm, identity: str, seconds: float, *, equal: bool, clears_mark: bool
+    ) -> None:
+        """Record a comparison with the source, which began `seconds` ago. Raises CommandRejected."""
+        started = time.monotonic() - seconds
+        seen = self._topology.observe_for_promotion() if self._topology.is_managed else self._topology.observe()
+        endpoint = next((at for at, poll in seen.polls.items() if poll.identity_key == identity), None)
+        is_candidate = endpoint not in (None, seen.source) and seen.is_managed
+        if not is_candidate and not find_doubt(seen.metadata, identity):  # a retired server keeps its doubt
+            raise CommandRejected(f"the leader knows no candidate with the identity {identity}", Rejection.NOT_FOUND)
+        if equal and clears_mark and self._signs_at.get(identity, -math.inf) > started:
+            raise CommandRejected(
+                "it could still skip rows during the comparison. Remove the cause that `kingbus source "
+                "primary` names, and compare it again"
+            )
+
+        def change(old: Metadata) -> Changes:
+            last = LastComparison(identity, int(time.time()))
+            changes = Metadata.comparisons.to({**old.comparisons, str(endpoint): last}) if is_candidate else {}
+            if not equal:
+                return changes | with_doubt(old, identity, Doubt.DIFFERS)
+            return changes | without_doubt(old, identity) if clears_mark else changes
+
+        self._topology.record(leader_term, change)
+
+
+def lossy_boots(seen: Observation) -> dict[str, int]:
+    """Return the new value of `Metadata.lossy_boots`. The restart after a drain is no crash."""
+    boots = dict(seen.metadata.lossy_boots)
+    for endpoint, poll in seen.polls.items():
+        if (status := poll.status) is not None:
+            boots.pop(str(endpoint), None)
+            if status.has_lossy_flush and endpoint != seen.source and not (status.is_drained or status.unfinished):
+                boots[str(endpoint)] = status.boot
+    return boots

@@ -1,0 +1,172 @@
+"""Candidates that may lack rows, and other states of a server that matter only at the next promotion or restart."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+
+import pytest
+from unit.failover.leader import Leader
+from unit.failover.observations import (
+    DB1,
+    DB2,
+    DB3,
+    FENCED,
+    GONE,
+    MYSQL,
+    PROTECTED,
+    RECONNECTING,
+    UPSTREAM,
+    UUID1,
+    UUID2,
+    UUID3,
+    gtids,
+    observation,
+    replica_status,
+    source_status,
+)
+
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filtered, with_doubt, with_filtered
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.failover.decisions import decide_replica, decide_source, requested_target
+from kingbus_node.failover.doubts import DoubtRecorder
+from kingbus_node.failover.drain import drain_target
+from kingbus_node.failover.faults import automatic_target
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.outlook import protection, server_health
+from kingbus_node.store.metadata import KnownSource, Metadata, StoredSource
+from kingbus_node.util.errors import CommandRejected
+
+CANDIDATE = MYSQL.identity.key
+KNOWN = PROTECTED | Metadata.source.to(StoredSource(identity=f"uuid:{UUID1}"))
+DOUBTED = KNOWN | with_doubt(Metadata(), CANDIDATE, Doubt.FILTER)
+IMPORTED = GtidSet.parse(f"{UUID3}:1-3")
+FILTERING = replica_status(upstream=replace(UPSTREAM, has_filters=True))
+BROKEN = replace(UPSTREAM, has_data_error=True)
+LOSSY = replica_status(has_lossy_flush=True)
+DEAD = LastPoll(source_status(), error="refused", age=200)
+FAILING = {"mode": "automatic", "reader": RECONNECTING, "outage": GONE}
+
+
+def after_polls(*statuses, metadata=KNOWN, source=None):
+    """Return a leader that has seen the candidate in these states, and its recorder."""
+    leader = Leader({DB1: source or source_status()}, metadata=metadata)
+    recorder = DoubtRecorder(leader)
+    for status in statuses:
+        leader._monitor.polls[DB2] = LastPoll(status, at=time.monotonic())
+        recorder.record_signs(leader.term)
+    return leader, recorder
+
+
+@pytest.mark.parametrize(
+    ("statuses", "doubt"),
+    [
+        ([FILTERING], Doubt.FILTER),
+        ([replica_status(ignores_errors=True)], Doubt.IGNORED_ERRORS),
+        ([replica_status(upstream=BROKEN)], Doubt.DATA_ERROR),
+        ([replace(LOSSY, boot=5)], Doubt.CRASH),
+        ([LOSSY], None),
+        ([replace(LOSSY, boot=5), replace(LOSSY, boot=5, is_drained=True)], None),
+        ([replica_status(boot=5)], None),
+        ([replace(FILTERING, unfinished=True)], None),
+        ([replica_status(11, upstream=BROKEN)], None),
+    ],
+)
+def test_sign_outlasts_its_cause(statuses, doubt):
+    leader, _ = after_polls(*statuses, replica_status())
+    assert find_doubt(leader.metadata, CANDIDATE) is doubt
+    assert protection(leader.observe(), []).state == ("unprotected" if doubt else "protected")
+
+
+@pytest.mark.parametrize(
+    "evidence", [{"metadata": KNOWN | Metadata.unlogged.to(str(IMPORTED))}, {"source": source_status(purged=IMPORTED)}]
+)
+def test_import_marks_only_a_candidate_that_was_seen_without_it(evidence):
+    complete = replica_status(gtids=ServerGtids(gtids(10) | IMPORTED))
+    assert find_doubt(after_polls(complete, **evidence)[0].metadata, CANDIDATE) is None
+    assert find_doubt(after_polls(replica_status(), complete, **evidence)[0].metadata, CANDIDATE) is Doubt.IMPORT
+
+
+def test_purged_binlogs_are_no_import():
+    leader, _ = after_polls(replica_status(2), source=source_status(purged=gtids(8)))
+    assert leader.observe().promotable() == [DB2]
+
+
+@pytest.mark.parametrize(
+    ("equal", "clears_mark", "doubt"), [(True, True, None), (True, False, Doubt.FILTER), (False, True, Doubt.DIFFERS)]
+)
+def test_comparison_is_recorded_and_settles_the_doubt_on_request(equal, clears_mark, doubt):
+    leader, recorder = after_polls(FILTERING)
+    recorder.record_comparison(leader.term, CANDIDATE, 0, equal=equal, clears_mark=clears_mark)
+    recorder.record_signs(leader.term)  # the poll from before the comparison does not count again
+    assert find_doubt(leader.metadata, CANDIDATE) is doubt
+    assert [bool(server.compared_at) for server in server_health(leader.observe())] == [False, True]
+
+
+def test_comparison_that_began_before_the_last_sign_settles_nothing():
+    leader, recorder = after_polls(FILTERING, replica_status())
+    with pytest.raises(CommandRejected, match="during the comparison"):
+        recorder.record_comparison(leader.term, CANDIDATE, 3600, equal=True, clears_mark=True)
+    assert find_doubt(leader.metadata, CANDIDATE) is Doubt.FILTER
+
+
+def test_filtered_dump_replaces_a_doubt_and_no_comparison_clears_it():
+    assert find_filtered(Metadata(DOUBTED), CANDIDATE) is None
+    leader, recorder = after_polls(FILTERING, metadata=DOUBTED | with_filtered(Metadata(DOUBTED), {UUID2: "orders"}))
+    recorder.record_comparison(leader.term, CANDIDATE, 0, equal=True, clears_mark=True)
+    assert find_filtered(leader.metadata, CANDIDATE).user == "orders"
+
+
+def test_stored_doubts_keep_their_names():
+    stored = ["a replication filter", "ignored errors", "a replication error", "a crash", "an import", "a difference"]
+    found = [find_doubt(Metadata({"filtered_replicas": [[UUID2, f"({name})"]]}), CANDIDATE) for name in stored]
+    assert found == list(Doubt)
+
+
+def test_only_accept_loss_promotes_a_doubted_candidate_and_only_as_a_last_resort():
+    seen = observation({DB1: DEAD, DB2: replica_status()}, metadata=DOUBTED, **FAILING)
+    for choose in (
+        automatic_target,
+        lambda seen: requested_target(seen, None),
+        lambda seen: requested_target(seen, DB2),
+    ):
+        with pytest.raises(CommandRejected, match="--accept-loss"):
+            choose(seen)
+    assert requested_target(seen, None, accept_loss=True) == DB2
+    clean = LastPoll(replica_status(identity=ServerIdentity(3, UUID3)))
+    assert requested_target(seen.with_poll(DB3, clean), None, accept_loss=True) == DB3
+    with pytest.raises(CommandRejected, match="errant"):
+        requested_target(seen.with_poll(DB2, LastPoll(replica_status(11))), DB2, accept_loss=True)
+
+
+def test_every_choice_prefers_the_oldest_series_unless_it_is_behind():
+    older = replica_status(9, dialect=Dialect.of("8.0.40"), identity=ServerIdentity(3, UUID3))
+    for poll, expected in ((LastPoll(older), DB3), (LastPoll(older, earlier_gtids=gtids(10)), DB2)):
+        seen = observation({DB1: DEAD, DB2: replica_status(), DB3: poll}, metadata=KNOWN, **FAILING)
+        assert {automatic_target(seen), requested_target(seen, None), drain_target(seen)} == {expected}
+
+
+def test_leftover_channel_is_reported_in_the_words_that_a_restart_would_bring():
+    running, restarted = (
+        observation({DB1: source_status(upstream=UPSTREAM, **state), DB2: replica_status()}, metadata=KNOWN)
+        for state in ({}, {"access": FENCED})
+    )
+    assert decide_source(running).takes_writes
+    assert protection(running, []).reasons == [decide_source(restarted).problem]
+    assert "RESET REPLICA ALL" in decide_source(restarted).problem
+
+
+@pytest.mark.parametrize(
+    ("earlier", "now", "stays_fenced"), [(None, "a", True), ("ab", "bc", True), ("a", "b", False), (None, "", False)]
+)
+def test_former_source_stays_fenced_until_its_own_xa_branches_have_ended(earlier, now, stays_fenced):
+    poll = LastPoll(
+        replica_status(access=FENCED, prepared_xa=frozenset(now)), earlier_xa=earlier and frozenset(earlier)
+    )
+    former = KNOWN | Metadata.known_sources.to({"2": KnownSource(CANDIDATE, str(DB2))})
+    seen = observation({DB1: source_status(), DB2: poll}, metadata=former)
+    assert (decide_replica(seen, DB2, may_have_clients=False) is None) == stays_fenced
+    assert seen.promotable() == [DB2]
