@@ -59,6 +59,7 @@ from kingbus_node.retention.disks import ClusterDisks
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.settings import ServeOptions
+from kingbus_node.serve.stale_logins import StaleLogins
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.tls import TlsError
 from kingbus_node.serve.users import UsersError, UsersFileCheck
@@ -232,7 +233,8 @@ class Node:
         switcher = SourceSwitcher(live, self._log, cluster, self._ingest, connections.replicas)
         filtered_users, table_filters = self._users_file.filtered_users, self._users_file.table_filters
         recorder = FilteredRecorder(self._log, cluster, self._ingest.metadata, connections.take_filtered)
-        failover = FailoverController(live, self._log, cluster, self._ingest, switcher, filtered_users)
+        logins = StaleLogins(cluster, connections.stale_logins)
+        failover = FailoverController(live, self._log, cluster, self._ingest, switcher, filtered_users, logins.current)
         errant_files = ErrantFiles(config, cluster, self._archive)
         healer = Healer(failover.topology, NodeServices(cluster, connections, errant_files, self._find))
         self._release_source = partial(release_source, failover.topology, cluster, (healer.thread, failover.thread))
@@ -268,6 +270,7 @@ class Node:
         self._cleanup.callback(admin.stop)
         self._cleanup.callback(known.file.stop)
         self._cleanup.callback(recorder.stop)
+        self._cleanup.callback(logins.stop)
         self._cleanup.callback(self._supervisor.stop)
         self._cleanup.callback(self._transfer_leadership)
         self._cleanup.callback(retention.stop)
@@ -284,6 +287,7 @@ class Node:
         self._start_serving(serve_backend)
         self._users_file.problem()  # read it while it is valid, in case it is broken later
         recorder.start()
+        logins.start()
         self._metrics.attach(self.backend)
         admin.start()
         self._lease.start()

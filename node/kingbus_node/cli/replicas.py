@@ -180,6 +180,8 @@ def add_connected(report: Report, replicas: Sequence[Replica]) -> Report:
     _add_filters(report, replicas)
     if outdated := [text(r.id) for r in replicas if r.old_password]:
         report.pairs({"With an old password:": ", ".join(outdated)})
+    if stale := [text(f"{r.id} ({r.stale_login})") for r in replicas if r.stale_login]:
+        report.pairs({"Unable to log in again:": ", ".join(stale)})
     if errant := {f"Errant transactions on {text(r.id)}:": r.only_there for r in replicas if r.only_there}:
         report.pairs(errant)
     return report

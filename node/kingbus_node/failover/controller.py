@@ -86,11 +86,12 @@ class FailoverController:
         ingest: IngestManager,
         switcher: SourceSwitcher,
         filtered_users: Callable[[], Collection[str]],
+        stale_logins: Callable[[], dict[str, str]],
     ) -> None:
         self._cluster = cluster
         self._ingest = ingest
         self._switcher = switcher
-        self.topology = Topology(live, log, cluster, ingest, filtered_users)
+        self.topology = Topology(live, log, cluster, ingest, filtered_users, stale_logins)
         self._runner = PromotionRunner(self.topology, ingest, switcher)
         self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
         self.doubts = DoubtRecorder(self.topology)

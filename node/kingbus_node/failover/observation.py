@@ -8,7 +8,7 @@ lost ones with a state from before it (`LastPoll.log_gtids`). No delay between t
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from kingbus_node.api.failover import Candidate
 from kingbus_node.binlog.gtid import GtidSet
@@ -46,6 +46,7 @@ class Observation:
     filtered_users: frozenset[str]
     repoint_failures: Mapping[Address, str]  # why a replica that is still stranded could not be repointed
     outage: Outage | None = None  # of `source`
+    stale_logins: Mapping[str, str] = field(default_factory=dict)  # see `failover.logins`
 
     @property
     def metadata(self) -> Metadata:

@@ -17,6 +17,7 @@ from kingbus_node.api.failover import (
 )
 from kingbus_node.api.source import WaitsFor
 from kingbus_node.failover.faults import Kind, Obstacle, failover_obstacle, source_fault
+from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import Reason, unprotected_reasons, why_no_failover, why_not_replica, why_stranger
@@ -56,6 +57,8 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
     ]
     if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
         reasons.append(text)
+    if len(stale := login_problems(seen)) == len(seen.promotable()):
+        reasons += stale
     if seen.is_protected:
         if seen.poll(seen.source).failed or seen.is_stalled or seen.why_not_source():
             reasons.append(Reason.WAS_PROTECTED)
@@ -92,6 +95,8 @@ def warnings(seen: Observation) -> Iterator[str]:
     for endpoint in seen.promotable():
         if seen.poll(endpoint).is_behind:
             yield f"{endpoint} is more than {MAX_LAG:g} s behind: {BEHIND}"
+    if len(stale := login_problems(seen)) < len(seen.promotable()):
+        yield from stale
 
 
 def describe_awaited_xa(endpoint: Address, source: Address) -> str:

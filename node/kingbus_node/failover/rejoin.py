@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kingbus_node.api.failover import RejoinCheck
+from kingbus_node.api.replicas import StaleLogin
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.client.connection import read_user
@@ -18,6 +19,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.dry_run import recorded_statements
 from kingbus_node.failover.history import close_rejoin
+from kingbus_node.failover.logins import stale_login
 from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
@@ -136,6 +138,8 @@ def _start_replica(
     if status.backup:
         raise CommandRejected(f"{endpoint} {status.backup}")
     is_configured = seen.replicates_here(status) or seen.is_stranded(endpoint, status)
+    if stale_login(seen, status) in (StaleLogin.PASSWORD, StaleLogin.AUTH_STRING):
+        is_configured = False
     upstream = None if is_configured else _upstream(seen, endpoint, status.upstream, has_list=status.has_list)
     try:
         server.set_read_only(topology.deadline())

@@ -59,12 +59,14 @@ class Topology:
         cluster: Cluster,
         ingest: IngestManager,
         filtered_users: Callable[[], Collection[str]],
+        stale_logins: Callable[[], dict[str, str]],
     ) -> None:
         self._live = live
         self._log = log
         self._cluster = cluster
         self._ingest = ingest
         self._filtered_users = filtered_users
+        self._stale_logins = stale_logins
         self._monitor: ServerMonitor | None = None
         self._monitor_lock = threading.Lock()  # for changes of the monitor and of its servers
         self._round_config: Config | None = None  # as of the start of the controller's round; None without polling
@@ -201,6 +203,7 @@ class Topology:
             filtered_users=frozenset(self._filtered_users()),
             repoint_failures=self.repoint_failures.copy(),
             outage=outage if outage is not None and outage.source == source else None,
+            stale_logins=self._stale_logins(),
         )
 
     def poll_now(self, endpoint: Address) -> None:

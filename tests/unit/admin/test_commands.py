@@ -235,7 +235,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
         *parts,
         retention,
         switching,
-        FailoverController(LiveConfig(config()), log, *parts, switching, list),
+        FailoverController(LiveConfig(config()), log, *parts, switching, list, dict),
         list,
         list,
     )
