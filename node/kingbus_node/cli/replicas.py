@@ -136,8 +136,9 @@ def add(
 def verify(job: JobOptions, form: Format, server: Address, tables: Sequence[str], **options: Any) -> None:  # noqa: ANN401
     """Compare a running replica with the source: its rows, definitions and accounts.
 
-    The command writes nothing, and holds up the source's writes to a table for at most a second at a time. It exits
-    with 0 if the servers are equal, with 1 if they differ, and with 3 if it could not compare everything.
+    The command changes no data, and holds up the source's writes to a table for at most a second at a time. It exits
+    with 0 if the servers are equal, with 1 if they differ, and with 3 if it could not compare everything. A failover
+    candidate that differs is marked, so that it is not promoted.
     """
     if options["clears_mark"] and options["against"] is not None:
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
