@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -418,6 +418,11 @@ def _describe_expiry(expiry: Expiry, verb: str) -> str:
 )
 @connections_option
 @_prune_options
+@click.option(
+    "--verify-candidates",
+    is_flag=True,
+    help="Afterwards, run `kingbus candidates verify`, even if the backup has failed. A difference fails this command.",
+)
 @with_job
 def scheduled(
     job: JobOptions,
@@ -428,6 +433,7 @@ def scheduled(
     connections: int,
     keep: int,
     binlogs: bool,
+    verify_candidates: bool,
 ) -> None:
     """Run `create` and then `prune`, if this host's node is the leader.
 
@@ -437,7 +443,9 @@ def scheduled(
         raise click.UsageError("--dump-every needs --method clone")
     request = _request(address, method, max_rate, None, connections if dump_every is None else 0)
     with _running(job):
+        from kingbus_node.cli.candidates_verify import compare_candidates
         from kingbus_node.config.loader import load
+        from kingbus_node.dbserver.dba.errors import OperationError, Reason
         from kingbus_node.jobs.recovery.backup.schedule import find_archive, find_leader, own_client
 
         assert job.config is not None
@@ -447,16 +455,23 @@ def scheduled(
             click.echo(printable(f"The leader is {leader}, whose host takes the backup."))
             return
         job = replace(job, client=client, archive=find_archive(client))
-    has_failed = False
-    wanted = [] if dump_every is None else [(_request(address, "dump", 0, None, connections), dump_every)]
-    for one, period in ((request, None), *wanted):
-        try:  # each step has its own client, because the token may be new by then
-            _create(replace(job, client=own_client(config)), one, "table", period)
-        except click.ClickException as error:  # no step may starve the others by failing every night
-            if dump_every is None:
+
+    def attempt(step: Callable[[JobOptions], None]) -> bool:
+        """Return whether a step has succeeded. No step may starve the others by failing every night."""
+        try:
+            step(replace(job, client=own_client(config)))  # the token may be new by now
+        except click.ClickException as error:
+            if isinstance(error.__cause__, OperationError) and error.__cause__.reason is Reason.INTERRUPTED:
                 raise
             error.show()
-            has_failed = True
-    _prune(replace(job, client=own_client(config)), keep, "table", binlogs=binlogs)
-    if has_failed:
-        raise click.exceptions.Exit(1)
+            return False
+        return True
+
+    succeeded = attempt(lambda step: _create(step, request, "table"))
+    if dump_every is not None:
+        dump = _request(address, "dump", 0, None, connections)
+        succeeded &= attempt(lambda step: _create(step, dump, "table", dump_every))
+    if succeeded or dump_every is not None:
+        succeeded &= attempt(lambda step: _prune(step, keep, "table", binlogs=binlogs))
+    code = compare_candidates(replace(job, client=own_client(config)), "table") if verify_candidates else 0
+    raise click.exceptions.Exit(code if succeeded else 1)

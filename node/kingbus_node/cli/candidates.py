@@ -1,4 +1,4 @@
-"""``kingbus candidates``: adds a failover candidate to a running cluster, or retires one."""
+"""``kingbus candidates``: adds a failover candidate to a running cluster, retires one, or compares them all."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import discard_unlogged_option, fill_options, gtid_position_option
 from kingbus_node.cli.job import JobOptions, with_job
-from kingbus_node.cli.options import ServerAddress, defaults_file_option, directory_option
+from kingbus_node.cli.options import Duration, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome, print_result, printable
 from kingbus_node.cli.prepare import WORK_LEFT, failover_option, ignore_replica_option, rejoin_option, replica_option
 from kingbus_node.cli.replicas import account_options
@@ -31,7 +31,7 @@ _dry_run_option: Final = click.option(
 
 @click.group()
 def candidates() -> None:
-    """Add and retire the servers that can replace the source. `kingbus source primary` lists them."""
+    """Add, verify and retire the servers that can replace the source. `kingbus source primary` lists them."""
 
 
 @candidates.command("add")
@@ -107,6 +107,26 @@ def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[
         protected = f", and {result.protected_source} is protected" if result.protected_source else ""
         yield f"{server} can be promoted{protected}."
     yield from result.work_left
+
+
+@candidates.command("verify")
+@defaults_file_option
+@click.option(
+    "--timeout", "patience", type=Duration(), metavar="DURATION", default="60s", show_default=True,
+    help="How long to wait for a server to catch up, and for each table that is too busy.",
+)  # fmt: skip
+@output_option
+@with_client
+@with_job
+def verify_candidates(job: JobOptions, form: Format, patience: float) -> None:
+    """Compare each candidate with the source, as `replicas verify --clear-mark` does.
+
+    A candidate that differs is marked, and cannot be promoted. The backups' schedule runs this on request. It exits
+    with 0 if all are equal, with 1 if one differs, and otherwise with 3 if it could not compare everything.
+    """
+    with needs_node_extra():
+        from kingbus_node.cli.candidates_verify import compare_candidates
+    sys.exit(compare_candidates(job, form, patience))
 
 
 @candidates.command("retire")

@@ -931,6 +931,11 @@ class Backups(Model):
         description="Also delete the archived binlogs that no kept backup and no reader needs. The job then gets the "
         "admin token, to ask the nodes for their readers.",
     )
+    verify_candidates: bool | None = Field(
+        default=None,
+        description="After the backup, compare each failover candidate with the source. One that differs cannot be "
+        "promoted, and fails the job. The job then gets the admin token, to record the results.",
+    )
     connections: int | None = Field(
         default=None,
         ge=1,

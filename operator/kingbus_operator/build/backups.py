@@ -1,4 +1,4 @@
-"""The CronJob that stores a backup in the archive, and then prunes the old ones.
+"""The CronJob that stores a backup in the archive, prunes the old ones, and on request compares the candidates.
 
 Nodes of earlier releases run a dump tool, which their image lacks. With ``toolImage``, an init container copies the
 client programs to a shared volume, with their dynamic loader and libraries, so that any C library will do.
@@ -79,30 +79,39 @@ def _server(inputs: Inputs, backups: Backups) -> str:
 def _script(inputs: Inputs, backups: Backups) -> str:
     """Return the job's script. Its arguments are the server, and the number of backups to keep."""
     config = f"--config={CONFIG_DIR}/config/{FILE}"
-    create = f"kingbus backup create {config} --defaults-file={CONFIG_DIR}/backup/{OPTION_FILE}"
-    functions = ""
+    functions, kingbus, login = "", "kingbus", f"--defaults-file={CONFIG_DIR}/backup/{OPTION_FILE}"
     if backups.credentials_secret_ref.names_keys:
-        functions = _PRINT_LOGIN
         options = [f"ssl-{name}={value}" for name, value in source_tls(inputs).items()]
         if key_file := public_key_file(inputs, "backup"):
             options.append(f"server-public-key-path={key_file}")
-        create = f"login {' '.join(options)} | kingbus backup create {config} --defaults-file=/dev/stdin"
+        functions, kingbus, login = _PRINT_LOGIN, f"login {' '.join(options)} | kingbus", "--defaults-file=/dev/stdin"
+    create = f"{kingbus} backup create {config} {login}"
     rate = "" if backups.max_rate is None else f" --max-rate={backups.max_rate}"
     dump = create if backups.connections is None else f"{create} --connections={backups.connections}"
     first = f"{create} --method=clone{rate}" if backups.method == "Clone" else dump
-    binlogs = f" --binlogs {_admin_options(inputs)}" if backups.prune_binlogs else ""
-    prune = f'kingbus backup prune {config} --keep="$2"{binlogs} || exit {PRUNE_FAILED}'
-    first += ' --from="$1"'
+    # All nodes must answer for --binlogs, so the first pod is as good as any.
+    binlogs = f" --binlogs {_admin_options(inputs, 1)}" if backups.prune_binlogs else ""
+    prune = f'kingbus backup prune {config} --keep="$2"{binlogs}'
+    steps = [f'{first} --from="$1"']
     if backups.dump_every is not None:  # no step may starve the others by failing every night
-        dump = f'{dump} --from="$1" --if-older-than={backups.dump_every} || status={PRUNE_FAILED}'
-        first, prune = f"status=0\n{first} || status=$?\n{dump}", f"{prune}\nexit $status"
-    return f"PATH=/tools/bin:$PATH\n{functions}{first}\n{prune}\n"
+        steps[0] += " || status=$?"
+        steps.append(f'{dump} --from="$1" --if-older-than={backups.dump_every} || status={PRUNE_FAILED}')
+    if backups.verify_candidates:
+        verify = f"{kingbus} candidates verify {login} {_admin_options(inputs, inputs.cluster.spec.replicas)}"
+        # A comparison must neither delay nor prevent the next attempt at a backup that has failed.
+        steps.append(f"{prune} || status={PRUNE_FAILED}")
+        steps.append(f"case $status in 0|{PRUNE_FAILED}) {verify} || status={PRUNE_FAILED};; esac")
+    else:
+        steps.append(f"{prune} || exit {PRUNE_FAILED}")
+    if backups.dump_every is not None or backups.verify_candidates:
+        steps = ["status=0", *steps, "exit $status"]
+    return f"PATH=/tools/bin:$PATH\n{functions}" + "".join(f"{step}\n" for step in steps)
 
 
-def _admin_options(inputs: Inputs) -> str:
-    """Return the options that reach the nodes. All of them must answer, so the first pod is as good as any."""
-    url = f"https://{inputs.names.host(inputs.names.pod(0))}:{ADMIN_PORT}"
-    return f"--admin={url} --ca-file={CONFIG_DIR}/tls/ca.crt --token-file={CONFIG_DIR}/admin/token"
+def _admin_options(inputs: Inputs, pods: int) -> str:
+    """Return the options that reach the first `pods` nodes."""
+    urls = ",".join(f"https://{inputs.names.host(inputs.names.pod(number))}:{ADMIN_PORT}" for number in range(pods))
+    return f"--admin={urls} --ca-file={CONFIG_DIR}/tls/ca.crt --token-file={CONFIG_DIR}/admin/token"
 
 
 def _pod_template(inputs: Inputs, backups: Backups) -> object:
@@ -111,7 +120,7 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
     if account.names_keys:
         files += source_tls_volumes(inputs)
     files += archive_volumes(inputs)
-    if backups.prune_binlogs:
+    if backups.prune_binlogs or backups.verify_candidates:
         files.append(secret_volume("tls", inputs.names.tls_secret, only={"ca.crt": "ca.crt"}))
         files.append(secret_volume("admin", inputs.names.admin_secret, only={"token": "token"}))
     resources = _REQUESTS if backups.resources is None else backups.resources

@@ -121,6 +121,43 @@ def test_job_takes_a_clone_then_a_dump_if_due_and_prunes_even_if_one_fails(tmp_p
     assert (prune["keep"], done.returncode) == (7, code)
 
 
+@pytest.mark.parametrize(
+    ("backups", "failing", "steps", "code"),
+    [
+        ({}, "nothing", "create prune verify", 0),
+        ({}, "verify", "create prune verify", 90),
+        ({}, "prune", "create prune verify", 90),
+        ({}, "create", "create", 1),
+        ({"method": "Clone", "dumpEvery": "1w"}, "--if-older-than", "create create prune verify", 90),
+        ({"method": "Clone", "dumpEvery": "1w"}, "--method=clone", "create create prune", 1),
+    ],
+)
+def test_comparison_of_candidates_neither_repeats_nor_prevents_a_backup(tmp_path, backups, failing, steps, code):
+    (container,) = job_template(backups | {"verifyCandidates": True})["spec"]["containers"]
+    (tmp_path / "kingbus").write_text(f'#!/bin/sh\necho "$2"\ncase "$*" in *{failing}*) exit 1; esac\n')
+    (tmp_path / "kingbus").chmod(0o755)
+    done = run(*container["command"], *container["args"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=False)
+    assert (done.stdout.split(), done.returncode) == (steps.split(), code)
+
+
+def test_comparison_of_candidates_gets_the_login_the_token_and_every_node(tmp_path):
+    account = {"name": "dump", "username": "backup"}
+    pod = job_template({"verifyCandidates": True, "credentialsSecretRef": account})["spec"]
+    (container,) = pod["containers"]
+    (tmp_path / "backup").mkdir()
+    for name in ("username", "password"):
+        (tmp_path / "backup" / name).write_text(f"the {name}")
+    (tmp_path / "kingbus").write_text('#!/bin/sh\ncase $2 in verify) echo "$@"; cat; esac\n')
+    (tmp_path / "kingbus").chmod(0o755)
+    command = [word.replace("/etc/kingbus/backup", f"{tmp_path}/backup") for word in container["command"]]
+    words, *login = run(*command, *container["args"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}).stdout.splitlines()
+    verify = parse(words.split()).values
+    assert 'password="the password"' in login
+    assert (str(verify["defaults_file"]), len(set(verify["url"].split(",")))) == ("/dev/stdin", 3)
+    mounts = {mount["mountPath"] for mount in container["volumeMounts"]}
+    assert {str(verify[name].parent) for name in ("ca_file", "token_file")} <= mounts
+
+
 LONG_AGO, JUST_NOW = "2026-01-01T00:00:00Z", "2026-01-09T23:59:00Z"
 
 

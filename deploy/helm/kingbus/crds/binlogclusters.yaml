@@ -1001,6 +1001,10 @@ spec:
                         description: Also delete the archived binlogs that no kept backup and no reader needs. The job then
                           gets the admin token, to ask the nodes for their readers.
                         type: boolean
+                      verifyCandidates:
+                        description: After the backup, compare each failover candidate with the source. One that differs cannot
+                          be promoted, and fails the job. The job then gets the admin token, to record the results.
+                        type: boolean
                       connections:
                         description: 'How many connections read the dump''s snapshot. Default: 4.'
                         type: integer

@@ -15,6 +15,7 @@ commands:
   backup create           * back up a server into the archive; also: verify, prune, and `archive verify`
   restore --into HOST     * restore a server, or with --table some tables
   candidates add HOST:PORT  make a server a failover candidate, and update the BinlogCluster; also: retire
+  candidates verify       * compare each candidate's data with the source's, and mark those that differ
   failover off              turn automatic failover off, and update the BinlogCluster
   users add NAME            add a user, and update the BinlogCluster and its Secret; see `users --help`
   passwords rotate --all    change the passwords on the servers and in the Secrets
@@ -71,6 +72,7 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "binlogs undo": Needs(undoes=True),
     "candidates add": Needs(spec=True, node=True, fills=True),
     "candidates retire": Needs(spec=True),
+    "candidates verify": Needs(job=True),
     "failover": Needs(spec=True),
     "passwords": Needs(spec=True),
     "replicas add": Needs(node=True, job=True, client=True),

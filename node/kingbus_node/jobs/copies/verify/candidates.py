@@ -1,0 +1,102 @@
+"""The job of ``kingbus candidates verify``, which the backups' schedule runs: compares each candidate with the source,
+and marks those that differ.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass, field
+
+from kingbus_node.api.connection import AdminError
+from kingbus_node.api.failover import ServerHealth
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.privileges import Job, missing_privileges
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.errors import ServerError
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.fingerprints.model import Kind
+from kingbus_node.dbserver.markers import Mark, has_unfinished_work, read_marks
+from kingbus_node.dbserver.same_server import check_identity
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.jobs.copies.marking import set_mark
+from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
+from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+
+
+@dataclass(frozen=True, slots=True)
+class CandidateVerdict:
+    server: Address
+    against: Address | None = None  # None if the comparison has failed
+    verdict: Verdict = field(default_factory=Verdict)
+    error: str | None = None
+
+    @property
+    def outcome(self) -> Outcome:
+        return self.verdict.outcome if self.error is None else Outcome.INCOMPLETE
+
+
+def verify_candidates(context: JobContext, patience: float) -> Iterator[CandidateVerdict]:
+    """Compare the candidates one by one. The failure of one does not stop the others. Raises AdminError and
+    OperationError.
+    """
+    for name in _read_candidates(context):
+        if (health := _read_candidates(context).get(name)) is None:  # promoted or retired during an earlier comparison
+            continue
+        server = Address.parse(name, MYSQL_PORT)
+        try:
+            yield _verify(context, server, health, patience)
+        except (OperationError, ServerError, AdminError) as error:
+            context.observer.check_interrupt()
+            yield CandidateVerdict(server, error=str(error))
+
+
+def _read_candidates(context: JobContext) -> dict[str, ServerHealth]:
+    status = context.client.status()
+    if context.client.stale or (status.failover != "off" and not status.servers):
+        raise OperationError("no leader has reported the candidates, so they cannot be compared. See `kingbus status`")
+    return {one.server: one for one in status.servers if one.role != "source"}
+
+
+def _verify(context: JobContext, server: Address, health: ServerHealth, patience: float) -> CandidateVerdict:
+    if health.state != "up" or health.errant_gtids:  # a mark would outlast the rewind that repairs it
+        problem = "it has errant transactions" if health.errant_gtids else f"its state is {health.state}"
+        raise OperationError(f"{problem}. See `kingbus status`", Reason.REPLICATION)
+    with first_login():
+        session = DbaSession(context.login, server, context.observer, job=Job.VERIFY)
+    with closing(session):
+        if has_unfinished_work(session):
+            raise OperationError("another command is changing it, or has not finished there", Reason.UNFINISHED)
+        identity = read_identity(session).key
+        may_write = not missing_privileges(session.grants, session.dialect, Job.FILL)
+        clears_mark = may_write or not read_marks(session)
+    result = verify_replica(context, VerifyReplicaRequest(server, None, (), patience, clears_mark))
+    verdict = result.verdict
+    if verdict.outcome is Outcome.DIFFERENT:
+        problem = _mark(context, server, identity, verdict) if may_write else f"{context.login.user} may only read"
+        if problem:
+            verdict.notes.append(f"The mark {Mark.DIFFERS} was not written on the server itself: {problem}.")
+        else:
+            verdict.notes.append(f"Marked {server} with the database {Mark.DIFFERS}.")
+    return CandidateVerdict(server, result.against, verdict)
+
+
+def _mark(context: JobContext, server: Address, identity: str, verdict: Verdict) -> str:
+    """Mark the server that was compared. Return why that was not possible, or ''."""
+    names = (difference.name for difference in verdict.differences)
+    try:
+        with closing(DbaSession(context.login, server, context.observer, job=Job.FILL)) as session:
+            check_identity(session.connection, identity)
+            session.lock()  # no promotion of it begins after this
+            cluster = read_cluster(context.client)
+            if cluster.state.metadata.promotion is not None or cluster.source_identity.key == identity:
+                return "a promotion has begun meanwhile"
+            if command := unfinished_command(session):
+                return f"`kingbus {command}` has begun there meanwhile"
+            set_mark(session, Mark.DIFFERS, {(name.database, name.name) for name in names if name.kind is Kind.TABLE})
+    except (OperationError, ServerError, AdminError) as error:
+        return str(error).rstrip(".")
+    return ""
