@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
-from kingbus_node.cluster.filtered_replicas import Filtered, find_filtered
+from kingbus_node.cluster.filtered_replicas import Doubt, Filtered, find_doubt, find_filtered
 from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba.channel import channel_users
 from kingbus_node.dbserver.dba.errors import OperationError
@@ -100,6 +100,12 @@ class ClusterView:
         self.refresh()
         users = channel_users(session, self.name_for(session.dialect))
         return find_filtered(self.state.metadata, read_identity(session).key, users, self.filtered_users)
+
+    def find_doubt(self, session: DbaSession) -> Doubt | None:
+        """Return why a server may lack rows that the source has, or None. Raises ServerError."""
+        self.refresh()
+        identity = read_identity(session).key
+        return None if identity == self.source_identity.key else find_doubt(self.state.metadata, identity)
 
     def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
         """Return those of a server's GTIDs that the log lacks, after giving them time to arrive."""

@@ -45,6 +45,8 @@ def check_donor(
         raise OperationError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
     if filtered := cluster.find_filtered(donor):
         raise OperationError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
+    if doubt := cluster.find_doubt(donor):
+        raise OperationError(f"{name} must not be copied: it {doubt.describe(name, cluster.source)}", Reason.DIFFERS)
     gtids = read_data_position(donor)
     if earlier.metadata.by_position:
         refuse_unless_source(name, identity, earlier)

@@ -10,6 +10,7 @@ from typing import Final
 from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, remove_channels
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
@@ -26,6 +27,7 @@ from kingbus_node.dbserver.dba.settings import (
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events, set_status
 from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import read_persisted
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.jobs.context import JobContext
@@ -363,11 +365,15 @@ class NewReplica:
         return self._session.after_changes(lambda: self._session, assumed=plan.donor or self._session)
 
     def _forget_filtered(self) -> None:
-        """Tell the cluster if a filtered replica has got a full copy. Call it before the server replicates again."""
+        """Tell the cluster if a server that lacked rows has got a full copy. Call it before that replicates again."""
         filtered = self._cluster.find_filtered(self._session)
         if filtered is not None and filtered.is_recorded:
             self._observer.step(f"Tell the cluster that {self._session.address} is no longer a filtered replica")
             self._session.after_changes(lambda: self._cluster.client.forget_filtered(filtered.replica))
+        elif self._cluster.find_doubt(self._session):
+            self._observer.step(f"Tell the cluster that {self._session.address} has a new copy of the data")
+            replica = replica_id(read_identity(self._session).key)
+            self._session.after_changes(lambda: self._cluster.client.forget_filtered(replica))
 
     def _change_back(self, record: FillJournal) -> None:
         originals, record.settings = record.settings, {}

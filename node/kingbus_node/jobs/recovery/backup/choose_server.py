@@ -71,6 +71,8 @@ def _check_replica(session: DbaSession, cluster: ClusterView, server_ids: Collec
         raise OperationError(f"`kingbus {command}` has not finished on it", Reason.UNFINISHED)
     if filtered := cluster.find_filtered(session):
         raise OperationError(f"it {filtered.describe('Use another server')}", Reason.FILTERED)
+    if doubt := cluster.find_doubt(session):
+        raise OperationError(f"it {doubt.describe(session.address, cluster.source)}", Reason.DIFFERS)
     goal = cluster.goal(read_data_position(session))  # fixed, so that a busy replica can reach it
     if not session.wait_until(lambda: has_reached(read_data_position(session), goal), _CATCH_UP_WAIT):
         raise OperationError(f"it has not caught up within {_CATCH_UP_WAIT:g} s", Reason.POSITION)

@@ -17,7 +17,7 @@ from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.ranges import end_state
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.cluster.filtered_replicas import find_filtered
+from kingbus_node.cluster.filtered_replicas import find_doubt, find_filtered
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -239,13 +239,19 @@ def check_gtids(
     is_writable: bool,
 ) -> None:
     """Raise OperationError if the archive, which ends at `end`, will never reach a server's GTIDs, or knows it as a
-    filtered replica. A writable server that is only ahead passes: it may have been promoted a moment ago.
+    server that may lack rows. A writable server that is only ahead passes: it may have been promoted a moment ago.
     """
     gtids = server.data_position(is_replica=is_replica)
     if gtids.flavor is not end.flavor:
         raise OperationError(f"{address} runs {gtids.flavor}, but the archive has {end.flavor or 'no'} binlogs")
     if filtered := find_filtered(end.metadata, identity.key):
         raise OperationError(f"{address} {filtered.describe('Use another server')}", Reason.FILTERED)
+    if (is_replica or not is_writable) and find_doubt(end.metadata, identity.key):
+        raise OperationError(
+            f"{address} may lack rows of the source, so it must not be backed up. Use another server. `kingbus status` "
+            "gives the reason and the remedy",
+            Reason.DIFFERS,
+        )
     source = ServerIdentity(end.metadata.source.server_id, end.metadata.source.server_uuid)
     # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
     errant = compare(server.executed, end).errant().written_by(identity.name)
