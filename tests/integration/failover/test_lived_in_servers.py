@@ -129,7 +129,7 @@ def test_leftover_channel_and_skipped_error_end_the_protection(begin, release):
 
     wait_caught_up(source, candidate)
     source.sql("SET sql_log_bin = 0", f"INSERT INTO {TABLE} VALUES (1, 1)")
-    source.sql(f"UPDATE {TABLE} SET count = 2")
+    source.sql(f"DELETE FROM {TABLE}")
     wait_until(lambda: "(a replication error)" in log_of(stage), 60, "the record")
     if release == MARIADB:
         candidate.sql("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA")
