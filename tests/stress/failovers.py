@@ -2,6 +2,7 @@
 
 After each fault, ``kingbus source rejoin`` brings the former source back, and all servers must have the same data.
 With ``--heal``, the cluster does that by itself, and on MySQL also the failover.
+With ``--random``, each seed draws settings, work and a fault, and the repairs are those that status advises.
 Example: ``--rounds 100 --flavor mariadb --seed 7 --only frozen``. The seed determines the faults and their order.
 """
 
@@ -24,6 +25,7 @@ from support.failover.faults import FAULTS, promote_with_retry
 from support.failover.healing import errant_transactions, leader_status, rejoin_of, transactions, wait_rejoin
 from support.failover.testbed import FailoverEnv, Rejoined
 from support.failover.workload import IRREVERSIBLE, SERVER_OPTIONS, Workload
+from support.forking import client as forking
 from support.killed_commands import Commands
 from support.servers.chain import SOURCE
 from support.servers.long_runs import Report, progress_printer, temporary_pool
@@ -37,6 +39,7 @@ from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
+from stress.drawn.run import RandomRun
 from stress.restore_history import differences, read_state
 from stress.unattended import UNATTENDED, check_refusal, check_saved, fetch
 
@@ -297,7 +300,10 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--release", choices=RELEASES, help="default: mysql-8.4 or mariadb-10.11, by --flavor")
-    parser.add_argument("--only", default="", help="faults whose names hold this text")
+    parser.add_argument(
+        "--only", default="", help="faults whose names hold this text; with --random, any draws: xa,frozen"
+    )
+    parser.add_argument("--random", action="store_true", help="draw settings, work and the fault from each seed")
     parser.add_argument("--heal", action="store_true", help="rejoin: rewind, and on MySQL automatic failover")
     parser.add_argument("--irreversible", type=float, help="share of the rounds with DDL etc.: 0.4, with --heal 0.1")
     parser.add_argument("--pause", type=float, default=0.2, help="seconds between two commits of a client")
@@ -305,6 +311,11 @@ def main() -> None:
     args = parser.parse_args()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the commands of a background job would ignore it
     release, log = args.release or SOURCE[args.flavor], progress_printer()
+    if args.random:
+        if args.heal or args.irreversible is not None:
+            parser.error("--random draws its own settings and work, so it takes neither --heal nor --irreversible")
+        forking.forks_commands = True
+        sys.exit(0 if RandomRun(release, log, args.pause, args.only).run(args.seed, args.rounds, args.minutes) else 1)
     faults = [name for name in (UNATTENDED if args.heal else FAULTS) if args.only in name]
     irreversible = (0.1 if args.heal else 0.4) if args.irreversible is None else args.irreversible
     plan = _plan(faults, irreversible, random.Random(args.seed))

@@ -11,14 +11,14 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from support.failover.hook import run_hook
-from support.failover.testbed import CommandRefused, FailoverEnv, has_waiting_commit, http_status, send_command
+from support.failover.testbed import CommandRefused, FailoverEnv, http_status, send_command
 from support.servers.nodes import NodeProcess
 from support.servers.raw import dumping, file_command, read_packet
 
@@ -60,8 +60,14 @@ def commits_in_flight(stage: FailoverEnv, source: Server, rng: random.Random) ->
 
 def hold_commits(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Partition the source from the nodes, and let commits gather that wait for an acknowledgement."""
-    stage.cut_off(source)
-    wait_until(lambda: has_waiting_commit(source), 60, "a commit to wait")
+    with closing(source.connect()) as session, session.cursor() as cursor:  # a waiting CREATE USER blocks new logins
+
+        def is_waiting() -> bool:
+            cursor.execute("SHOW PROCESSLIST")
+            return any("semi-sync ACK" in str(row[6]) for row in cursor)
+
+        stage.cut_off(source)
+        wait_until(is_waiting, 60, "a commit to wait")
     time.sleep(rng.uniform(0.1, 0.4))
 
 

@@ -92,12 +92,16 @@ class FailoverEnv:
         failover=None,
         serve=None,
         launch=Server.start,
+        last_release=None,
+        start_cluster=None,
     ) -> FailoverEnv:
         """Start everything and wait until the source is protected. `rejoin`, `archive`, `failover` and `serve` are the
-        nodes' settings. `launch` starts a server.
+        nodes' settings. `launch` starts a server, and `start_cluster` stands in for `pool.cluster`. The last server
+        is of `last_release`, if that is given.
         """
         options = {**START_FENCED[RELEASES[release].flavor], **(options or {})}
-        databases = [launch(pool.new_server(release, options)) for _ in range(servers)]
+        releases = [*[release] * (servers - 1), last_release or release]
+        databases = [launch(pool.new_server(name, options)) for name in releases]
         proxies = [pool.proxy(server.port) for server in databases]
         databases[0].sql(*accounts(databases[0].binaries, rewinds=rejoin == "rewind"))
         proxied = ProxiedServer(proxies[0].port, databases[0].public_key)
@@ -106,7 +110,8 @@ class FailoverEnv:
         if rejoin:
             settings["failover"]["rejoin"] = rejoin
         sections = {"source": settings, "archive": archive, "serve": serve}
-        cluster = pool.cluster(proxied, nodes, {name: section for name, section in sections.items() if section})
+        start_cluster = start_cluster or pool.cluster
+        cluster = start_cluster(proxied, nodes, {name: section for name, section in sections.items() if section})
         forwarders = Forwarder(lambda: stage.ready_node()), Forwarder(lambda: stage.primary())
         dba = Dba(directory / "dba", databases[0].binaries)
         stage = cls(directory, databases, proxies, cluster, *forwarders, settings, dba)

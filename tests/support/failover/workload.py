@@ -35,7 +35,7 @@ _SCHEMA = (
 )
 _OFFLINE_MODE = 3032
 _CONNECTION_KILLED = 1927
-_EXPECTED_ERRORS = {
+EXPECTED_ERRORS = {
     # from other clients
     *(ER.DUP_ENTRY, ER.LOCK_DEADLOCK, ER.LOCK_WAIT_TIMEOUT),
     # from a server that is down, fenced or read-only
@@ -148,7 +148,7 @@ class Workload:
                             self.committed[kind] += 1
                         time.sleep(self._pause)
             except pymysql.MySQLError as error:
-                if error.args[0] not in _EXPECTED_ERRORS:
+                if error.args[0] not in EXPECTED_ERRORS:
                     raise
 
     def _transaction(self, rng: Random) -> tuple[str, list[str]]:

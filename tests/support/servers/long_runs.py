@@ -40,13 +40,13 @@ def temporary_pool(name: str, *, lean: bool = False) -> Iterator[Pool]:
             for title, text in pool.logs():
                 sys.stdout.write(f"--- {title}\n{text}\n")
             if isinstance(error, Exception):
-                sys.stdout.write(f"--- the whole logs are in {_keep_logs(pool.directory)}\n")
+                sys.stdout.write(f"--- the whole logs are in {keep_logs(pool.directory)}\n")
             raise
         finally:
             pool.close()
 
 
-def _keep_logs(directory: Path) -> Path:
+def keep_logs(directory: Path) -> Path:
     """Copy the log files below `directory` to a directory beside it, and return that."""
     kept = directory.with_name(f"{directory.name}-logs")
     kept.mkdir()

@@ -1,0 +1,7 @@
+"""``make failover ARGS=--random``: rounds whose settings, work and fault are drawn independently from a seed.
+
+- `settings`, `work`, `faults`: what can be drawn
+- `draw`: what a seed draws, and which combinations are left out
+- `checks`: one round and its checks, which know nothing about those lists
+- `run`: the sequence of rounds and clusters, and the summary
+"""
