@@ -8,7 +8,7 @@ from random import Random
 import pymysql
 from pymysql.constants import ER
 from support.failover.administrator import Administrator, Verdict
-from support.failover.testbed import FailoverEnv, supervised
+from support.failover.testbed import FailoverEnv
 
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION
@@ -40,7 +40,7 @@ class CheckedRounds:
         """Run a round, and describe its outcome. Raises AssertionError or Timeout if a check fails."""
         testbed, dba, fault = self._testbed, self.dba, FAULTS[drawn.fault]
         dba.diary.clear()
-        followed, old = self._follow_advice(), testbed.wait_source()
+        followed, old = dba.follow_advice(), testbed.wait_source()
 
         def scene(name: str) -> Scene:
             return Scene(testbed, dba, old, self._receipts, Random(f"{name} {drawn.seed}"))
@@ -56,9 +56,9 @@ class CheckedRounds:
                     self._check_data(f"after the fault ({said})")
             dba.note("the fault has ended")
             if not self._writes_return(before):
-                followed += self._follow_advice()
+                followed += dba.follow_advice()
         self._check_data(f"after the work ({said})")
-        followed += self._follow_advice()
+        followed += dba.follow_advice()
         dba.finish_commands()
         self._wait_for_writes(_PROMISED)
         self._check_data("after the advice was followed")
@@ -67,12 +67,6 @@ class CheckedRounds:
         self._compare(source)
         testbed.cluster.check()
         return "; ".join([said, "same source" if source is old else "new source", *followed])
-
-    def _follow_advice(self) -> list[str]:
-        with ExitStack() as stack:
-            for server in self._testbed.servers:
-                stack.enter_context(supervised(server))
-            return self.dba.follow_advice()
 
     def _fails_over(self, old: Server, before: Verdict) -> bool:
         """Return whether a lost source is replaced, which a protected one must be. Manual mode takes one command."""

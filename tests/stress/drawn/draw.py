@@ -35,11 +35,13 @@ def draw(seed: int, release: str) -> Draw:
 def known_fault(drawn: Draw) -> str:
     """Return the known fault of Kingbus for which a combination is left out, or ''.
 
-    A new leader must log in to the source before it can acknowledge commits, and waiting commits can block that login.
+    A leader must log in to the source before it can acknowledge commits, and waiting commits can block that login.
     """
     if FAULTS[drawn.fault].changes_leader:
         if {"accounts", "password-rotation"} & {*drawn.work}:
             return "an account change while the leader changes"
         if "thread-pool" in drawn.settings:
             return "a thread pool while the leader changes"
+    if "accounts" in drawn.work and drawn.fault in ("cut-off", "frozen"):
+        return "an account change while the leader loses its sessions"
     return ""

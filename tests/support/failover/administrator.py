@@ -7,6 +7,7 @@ import re
 import shlex
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from subprocess import CompletedProcess
@@ -14,11 +15,12 @@ from typing import NamedTuple
 
 import yaml
 
-from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.cluster_files.files import write_private
 from support.commands import run
-from support.failover.testbed import FailoverEnv
+from support.failover.testbed import FailoverEnv, supervised
 from support.forking.client import KINGBUS
 from support.servers.nodes import ClusterProcess
 
@@ -135,10 +137,25 @@ class Administrator:
         """Run a command, answering its question and naming a donor if it asks for one. Return its own advice."""
         if copies := re.search("--rebuild|--replace", command):
             command += " --yes"
-        done = self.run(command)
-        if copies and done.returncode and "--from" in done.stderr and (source := self._testbed.source()):
-            done = self.run(f"{command} --from {self._testbed.name(source)} --method dump")
-        return advised_commands(done.stderr + done.stdout) if done.returncode else ()
+        testbed = self._testbed
+        server = next((one for one in testbed.servers if testbed.name(one) in command.split()), None)
+        with supervised(server) if copies else nullcontext():
+            done = self.run(command)
+            if copies and done.returncode and "--from" in done.stderr and (source := testbed.source()):
+                done = self.run(f"{command} --from {testbed.name(source)} --method dump")
+        if re.search("--upgrade=FORCE|use a server that is not older", output := done.stderr + done.stdout):
+            self._upgrade(server)
+        return advised_commands(output) if done.returncode else ()
+
+    def _upgrade(self, server: Server) -> None:
+        """Restart a server with the newest release of the test bed, and with that release's system tables."""
+        self.note(f"upgrade {self._testbed.name(server)}")
+        server.stop()
+        server.binaries = self._testbed.servers[-1].binaries
+        if server.flavor is Flavor.MYSQL:
+            server.options["upgrade"] = "FORCE"
+        server.start(timeout=400)
+        server.options.pop("upgrade", None)
 
     def _await_advice(self) -> list[str]:
         """Return the commands that status keeps naming, or none once it is healthy and protected."""

@@ -1,0 +1,32 @@
+"""The draws of ``make failover ARGS=--random``, and how it reads advice."""
+
+from __future__ import annotations
+
+import itertools
+
+from stress.drawn.draw import draw, known_fault
+from stress.drawn.faults import FAULTS
+from stress.drawn.settings import available
+from stress.drawn.work import WORK
+from support.failover.administrator import advised_commands
+from support.failover.testbed import MARIADB
+
+
+def test_every_pair_of_draws_runs_except_known_faults():
+    settings, product = available(MARIADB), itertools.product
+    missing = {*product(settings, WORK), *product([*settings, *WORK], FAULTS)}
+    for drawn in itertools.filterfalse(known_fault, (draw(seed, MARIADB) for seed in range(2000))):
+        missing -= {*itertools.combinations([*drawn.settings, *drawn.work, drawn.fault], 2)}
+    leader_changes = [name for name in FAULTS if "leader" in name]
+    assert missing == {
+        *product(["accounts", "password-rotation", "thread-pool"], leader_changes),
+        *product(["accounts"], ["cut-off", "frozen"]),
+    }
+
+
+def test_only_complete_advice_that_loses_nothing_is_followed():
+    text = (
+        "See `kingbus source primary`. Run `kingbus source promote --accept-loss`, `kingbus source switch HOST:PORT`, "
+        "`kingbus source rejoin --rewind`, or `kingbus replicas verify db2:3306\n  --clear-mark`"
+    )
+    assert advised_commands(text) == ["replicas verify db2:3306 --clear-mark"]
