@@ -20,8 +20,9 @@ def fetch_quick() -> None:
     """Fetch what the tests in quick.txt need and the cache lacks. Raises ToolMissing or ServerMissing."""
     for name in SOURCE.values():
         data_template(releases.ensure(name, print))
-    for fetch in (binaries.ensure, helm.ensure):
+    for fetch in (binaries.ensure, helm.ensure, haproxy.ensure):
         fetch()
+    haproxy.ensure(haproxy.OLDEST)
 
 
 def fetch_all() -> None:
@@ -34,7 +35,6 @@ def fetch_all() -> None:
         minio.program,
         azurite.command,
         prometheus.ensure,
-        haproxy.ensure,
         percona.ensure,
         mariadb_backup.ensure,
         galera.ensure,

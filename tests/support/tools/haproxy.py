@@ -7,31 +7,43 @@ import re
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from support.paths import ROOT
-from support.tools import unpacked
+from support.tools import SUITE, unpacked
+
+OLDEST, NEWEST = "bookworm", "experimental"
+"""The Debian suites with the oldest supported HAProxy and with the newest. The latter changes, so CI avoids it."""
+RELEASED_FILE = ROOT / "tests/unit/cli/data/haproxy-0.3.0.cfg"
 
 
-def ensure() -> Path:
-    """Return the root of the unpacked packages, fetching them on first use."""
-    return unpacked("haproxy", ("haproxy",))
+def ensure(suite: str = SUITE) -> tuple[str | Path, ...]:
+    """Return the command that runs the HAProxy of a Debian suite, fetching it on first use."""
+    name = "haproxy" if suite == SUITE else "other-haproxy"
+    # Experimental has only single packages, which take their libraries from sid.
+    base = unpacked(name, ("haproxy",), suite="sid" if suite == NEWEST else suite)
+    root = unpacked(name, (), ("haproxy",), suite) if suite == NEWEST else base
+    loader = next(base.glob("lib/*/ld-linux*.so.*"))
+    return loader, "--library-path", f"{loader.parent}:{base}/usr/lib/{loader.parent.name}", root / "usr/sbin/haproxy"
 
 
 @contextmanager
-def running(configuration: Path, *options: str) -> Iterator[int]:
-    """Run HAProxy inside the context, and yield its process id. KINGBUS_TEST_HAPROXY names another build."""
-    root = ensure()
-    loader = next(root.glob("usr/lib/*/ld-linux*.so.*"))
+def running(
+    configuration: Path, *options: str, suite: str = SUITE, environment: Mapping[str, str] | None = None
+) -> Iterator[int]:
+    """Run HAProxy inside the context, and yield its process id. KINGBUS_TEST_HAPROXY replaces the build of `SUITE`."""
     other = os.environ.get("KINGBUS_TEST_HAPROXY")
-    program = (other,) if other else (loader, "--library-path", loader.parent, root / "usr/sbin/haproxy")
+    program = (other,) if other and suite == SUITE else ensure(suite)
+    if environment is None:  # the file takes a process without USER and HOME for root's, as under systemd
+        environment = {} if os.geteuid() == 0 else {"USER": "tester"}
     with configuration.with_suffix(".log").open("ab") as output:
         command = (*program, "-db", "-f", configuration, *options)
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        env = {name: value for name, value in os.environ.items() if name not in ("USER", "HOME")} | dict(environment)
+        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=env)
     try:
         yield process.pid
     finally:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import os
+import re
 import socket
 import socketserver
 import threading
 import time
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import pytest
-from support.tools import haproxy
+from support.tools import SUITE, haproxy
 from unit.admin.fakes import FakeNode
 from unit.admin.servers import serving
 
+from kingbus_node.cluster.transport.certificates import create_certificates
+from kingbus_node.config.schema import AdminTls
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.jobs.cluster_files.setup.haproxy import configuration
+from kingbus_node.jobs.cluster_files.setup.haproxy import configuration, update
 from kingbus_node.util.addresses import Address
 
 
@@ -41,17 +46,25 @@ class Echo(socketserver.ThreadingTCPServer):
 
 
 class Rig:
-    def __init__(self, stack, directory):
+    def __init__(self, stack, directory, suite, tls):
+        self.directory, self.suite = directory, suite
         self.stack, self.ports = stack, (ReservedPort(), ReservedPort())
         self.addresses = [Address("127.0.0.1", port.number) for port in self.ports]
         self.source, self.other = (stack.enter_context(Echo(address)) for address in self.addresses)
         self.nodes = [FakeNode(primary=self.source.name) for _ in range(3)]
-        self.apis = [stack.enter_context(serving(node)) for node in self.nodes]
-        text = configuration(self.addresses[::-1], [api.address for api in self.apis], tls=False)
-        self.proxy = haproxy.SourceProxy(text, directory)
+        create_certificates(directory / "certs", ["127.0.0.1"])
+        files = AdminTls(cert=directory / "certs/127.0.0.1/server.crt", key=directory / "certs/127.0.0.1/server.key")
+        self.apis = [stack.enter_context(serving(node, tls=files if tls else None)) for node in self.nodes]
+        self.admins = [api.address for api in self.apis]
+        self.use(configuration(self.addresses[::-1], self.admins, tls=tls))
 
-    def start(self, *options):
-        return self.stack.enter_context(haproxy.running(self.proxy.file, *options))
+    def use(self, text):
+        text = text.replace("/etc/haproxy/kingbus.crt", f"{self.directory}/certs/ca.crt")
+        self.proxy = haproxy.SourceProxy(text, self.directory)
+
+    def start(self, *options, environment=None):
+        running = haproxy.running(self.proxy.file, *options, suite=self.suite, environment=environment)
+        return self.stack.enter_context(running)
 
     def reached(self):
         """Return the server that a new connection reaches, "" if HAProxy closes it, or None if nothing listens."""
@@ -85,10 +98,65 @@ def is_open(session):
     return False
 
 
+def user_of(pid):
+    return int(re.search(r"Uid:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1])
+
+
+OLDEST, NEWEST = (pytest.param(suite, marks=pytest.mark.long) for suite in (haproxy.OLDEST, haproxy.NEWEST))
+
+
+@pytest.fixture(params=[OLDEST, SUITE, NEWEST])
+def suite(request):
+    return request.param
+
+
 @pytest.fixture
-def rig(tmp_path):
+def tls():
+    return False
+
+
+@pytest.fixture
+def rig(tmp_path, suite, tls):
     with ExitStack() as stack:
-        yield Rig(stack, tmp_path)
+        yield Rig(stack, tmp_path, suite, tls)
+
+
+@pytest.mark.parametrize("suite", [haproxy.OLDEST, SUITE, NEWEST])
+@pytest.mark.parametrize("file", ["new", "repaired"])
+@pytest.mark.parametrize("tls", [False, pytest.param(True, marks=pytest.mark.long)], ids=["plain", "tls"])
+def test_file_routes_without_root_while_hosts_are_missing_from_dns(rig, file, tls):
+    missing = Address("-missing.invalid", 3306)  # glibc finds no name with a leading hyphen, and sends no query
+    lists = [missing, *rig.addresses], [missing, *rig.admins]
+    released = haproxy.RELEASED_FILE.read_text()
+    if not tls:
+        released = re.sub(r".* ssl .*\n", "", released)
+    rig.use(configuration(*lists, tls=tls) if file == "new" else update(released, *lists))
+    pid = rig.start()
+    rig.wait_for(rig.source.name)
+    assert user_of(pid) != 0
+
+    vars(rig.nodes[0]).update(primary=str(missing), index=43)
+    rig.wait_for("")
+    assert rig.other.connections == 0
+
+
+@pytest.mark.parametrize("environment", [{"USER": "dba"}, {"HOME": "/var/lib/haproxy"}], ids=["shell", "container"])
+def test_haproxy_that_another_user_starts_keeps_its_account(rig, environment):
+    pid = rig.start(environment=environment)
+    rig.wait_for(rig.source.name)
+    assert user_of(pid) == os.getuid()
+
+
+@pytest.mark.parametrize(("suite", "tls"), [(haproxy.NEWEST, True)])
+@pytest.mark.long
+def test_node_with_a_certificate_of_another_authority_is_not_believed(rig):
+    """`no-sni-auto` must end only the check of the name."""
+    create_certificates(rig.directory / "other", ["127.0.0.1"])
+    (rig.directory / "other/ca.crt").replace(rig.directory / "certs/ca.crt")
+    rig.start()
+    rig.wait_for("")
+    rig.proxy.wait_up("nodes", 0)
+    assert rig.source.connections == 0
 
 
 def test_reload_keeps_the_route_and_newest_answer_moves_it(rig):

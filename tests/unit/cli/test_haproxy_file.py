@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from support.servers.documents import blocks
+from support.tools.haproxy import RELEASED_FILE
 from unit.admin.fakes import FakeNode
 from unit.admin.servers import serving
 
@@ -57,6 +58,50 @@ def test_update_changes_only_servers_and_nodes(tmp_path, newline):
 
     expected = edited.replace("db2:3306 db2:3306", "db2:3306 [fd00::3]:3306").replace("db2", "fd00::3")
     assert file.read_text() == expected.replace("node-3", "node-4")
+
+
+def settings(text):
+    return sorted(re.sub(r" *#.*\n", "", text).splitlines())
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_released_file_gets_the_new_settings_and_keeps_its_edits(tmp_path, newline):
+    def edit(text):
+        text = text.replace("int(0)\n", "int(0)\n  stats socket /run/haproxy.sock user dba\n")
+        return text.replace("127.0.0.1:3306", ":6033") + "userlist people\n  user dba\n"
+
+    write(tmp_path)
+    file = tmp_path / "haproxy.cfg"
+    new, old = edit(file.read_text()), edit(RELEASED_FILE.read_text())
+    file.write_text(old, newline=newline)
+    assert "reload" in write(tmp_path)
+    assert settings(file.read_text()) == settings(new)
+    remaining = iter(file.read_text().splitlines())
+    assert all(line in remaining for line in old.splitlines())  # in their order
+    assert write(tmp_path) is None
+
+
+@pytest.mark.parametrize(
+    ("section", "own", "unwanted"),
+    [
+        ("global", "user haproxy", "uid"),
+        ("backend source", "source 0.0.0.0 usesrc clientip", "uid"),
+        ("defaults", "default-server init-addr libc", "libc,none"),
+        ("listen nodes", "default-server no-sni-auto", "version_atleast"),
+    ],
+)
+def test_repair_respects_a_setting_that_a_person_has_made(tmp_path, section, own, unwanted):
+    file = tmp_path / "haproxy.cfg"
+    file.write_text(RELEASED_FILE.read_text().replace(f"\n{section}\n", f"\n{section}\n  {own}\n"))
+    assert "reload" in write(tmp_path)
+    assert unwanted not in file.read_text()
+
+
+def test_removed_settings_do_not_return(tmp_path):
+    write(tmp_path)
+    file = tmp_path / "haproxy.cfg"
+    file.write_text(re.sub(r".*(65534|init-addr).*\n", "", file.read_text()))
+    assert write(tmp_path) is None
 
 
 def test_own_file_is_left_alone(tmp_path):

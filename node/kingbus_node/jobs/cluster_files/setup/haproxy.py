@@ -7,25 +7,37 @@ that variable routes: the states of HAProxy's servers would not do, because they
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kingbus_node.jobs.cluster_files.files import HAPROXY, ClusterFiles, write_private
 from kingbus_node.util.addresses import Address
 
 _TEMPLATE: Final = """\
+@FORMAT@#
+# This file routes applications to the current source of a Kingbus cluster. It needs HAProxy 2.6 or newer.
 # Kingbus updates the `server` lines and `servers=`, and keeps your other edits.
+#
+# HAProxy asks each Kingbus node five times a second which server is the source, and keeps these variables:
+#   proc.source   the server that gets the applications' connections
+#   proc.index    the log index of the answer that named it; a higher index is newer
+#   proc.heard    when that answer arrived, in seconds
+#   proc.started  when the first node responded, in milliseconds
+#   proc.tried    since when connections to the source have not succeeded, in milliseconds
+#   proc.manual   the server that an administrator has named; see "Route by hand" in the Kingbus manual
 global
-  set-var proc.heard int(0)
+@DROP_ROOT@  set-var proc.heard int(0)
 
 defaults
   mode tcp
   retries 0
   timeout connect 5s
+  # HAProxy closes a session that is silent for this long.
   timeout client 1h
   timeout server 1h
   timeout check 3s
 
+# Applications connect here. Change `bind` to accept them from other hosts.
 frontend applications
   bind 127.0.0.1:3306
   # After a start, wait for the nodes' first answers.
@@ -33,21 +45,28 @@ frontend applications
   tcp-request content accept if { date(0,ms),sub(proc.started) gt 500 } || { var(proc.manual) -m found } || WAIT_END
   default_backend source
 
+# The database servers. Only the one in proc.source gets connections.
 backend source
+@MISSING_HOSTS@\
   # If the source stops accepting connections, another server may return in its place. Wait for a node to confirm it.
   tcp-request content set-var(proc.tried,ifnotset) date(0,ms)
   tcp-response content unset-var(proc.tried)
   acl lost date(0,ms),sub(proc.tried) gt 2000
+  # Route only while some node responds, or while this process is being replaced by a reload.
   acl informed nbsrv(nodes) gt 0
   acl informed stopping
   use-server %[var(proc.source)] if informed !lost || { var(proc.manual) -m found }
+  # These checks go to the section below, not to the servers. They mark every server but the source as DOWN.
   option httpchk
   http-check send uri /keep hdr name %[srv_name]
   default-server check addr 127.0.0.1 port 8079 inter 200ms fastinter 50ms downinter 100ms rise 1
   # With weight 0, no other server is a fallback.
   default-server weight 0 on-marked-down shutdown-sessions
 @SERVERS@
+# The nodes' admin APIs. HAProxy sends its health checks through this local port, so that it can store their answers.
+# If the port is taken, change it in all three places.
 listen nodes
+@MISSING_HOSTS@\
   bind 127.0.0.1:8079 thread 1
   mode http
   timeout server 3s
@@ -56,10 +75,11 @@ listen nodes
   # The checks of the backend above end the sessions of every other server.
   http-request return status 503 if { path /keep } { req.hdr(name),strcmp(proc.source) -m bool }
   http-request return status 200 if { path /keep }
-  # Ask every node, and remember the answer with the highest log index.
+  # Ask every node, and remember the answer with the highest log index. A node without a quorum sends no index.
   http-request set-uri /route?servers=@LIST@
   acl knows res.hdr(kingbus-index) -m found
   acl newest res.hdr_val(kingbus-index),sub(proc.index) ge 0
+  # A recovered cluster can have a shorter log, so a lower index counts after ten seconds without a higher one.
   acl newest date,sub(proc.heard) gt 10
   http-response set-var(proc.started,ifnotset) date(0,ms)
   http-response allow unless knows newest
@@ -68,6 +88,7 @@ listen nodes
   http-response set-var(proc.heard) date
   http-response unset-var(proc.manual)
   http-response unset-var(proc.tried)
+  # Pass each check on to the node that it names, even if that node is marked as DOWN.
   use-server %[req.hdr(name)] if TRUE
   force-persist if TRUE
   http-reuse always
@@ -75,15 +96,41 @@ listen nodes
   http-check send meth GET ver HTTP/1.1 hdr host kingbus hdr name %[srv_name]
   default-server check addr 127.0.0.1 port 8079 inter 200ms rise 1
 @NODES@"""
-_TLS: Final = "  default-server ssl verify required ca-file /etc/haproxy/kingbus.crt\n"
+_FORMAT: Final = "# Kingbus file format 2. Keep this line, or Kingbus adds settings that you have removed.\n"
+_DROP_ROOT: Final = """\
+  # Give up root for the account `nobody`. Only root may do that, and only the environment shows who started HAProxy.
+  # You can replace these four lines with `user haproxy` and `group haproxy`. After "Cannot set gid", remove them.
+  .if streq("${USER-root}",root) && streq("${HOME-/root}",/root)
+    uid 65534
+    gid 65534
+  .endif
+"""
+_MISSING_HOSTS: Final = """\
+  # Start even if a host is missing from DNS. That host is not used until HAProxy is reloaded.
+  default-server init-addr last,libc,none
+"""
+_NO_SNI: Final = """\
+  # From 3.3 on, HAProxy would expect the name from the checks' Host header in the nodes' certificates.
+  .if version_atleast(3.3)
+    default-server no-sni-auto
+  .endif
+"""
+_TLS: Final = f"""\
+{_NO_SNI}  # kingbus.crt is a copy of cluster/certs/ca.crt.
+  default-server ssl verify required ca-file /etc/haproxy/kingbus.crt
+"""
+_NEEDS_ROOT: Final = frozenset(("usesrc", "namespace", "external-check"))
 _LIST: Final = re.compile(r"(?<=/route\?servers=)[\w.:,-]*")
-_SECTION: Final = re.compile(r"\s*(listen|frontend|backend|defaults|global|peers|ring)\b")
+_SECTION: Final = re.compile(r"\s*(?:(?:listen|backend)\s+([\w.:-]+)|(global|frontend|defaults|peers|ring|userlist)\b)")
 
 
 def configuration(servers: Sequence[Address], nodes: Sequence[Address], *, tls: bool) -> str:
     """Return the configuration for these database servers, and the admin APIs of these nodes."""
     return (
-        _TEMPLATE.replace("@SERVERS@", "".join(map(_line, servers)))
+        _TEMPLATE.replace("@FORMAT@", _FORMAT)
+        .replace("@DROP_ROOT@", _DROP_ROOT)
+        .replace("@MISSING_HOSTS@", _MISSING_HOSTS)
+        .replace("@SERVERS@", "".join(map(_line, servers)))
         .replace("@LIST@", ",".join(map(_name, servers)))
         .replace("@NODES@", (_TLS if tls else "") + "".join(map(_line, nodes)))
     )
@@ -100,7 +147,7 @@ def write_configuration(files: ClusterFiles) -> str | None:
     path = files.directory / HAPROXY
     note = f"{path} lets HAProxy route applications to the source."
     if path.exists():
-        if updated := _update(path.read_bytes().decode(errors="surrogateescape"), source.servers, nodes):
+        if updated := update(path.read_bytes().decode(errors="surrogateescape"), source.servers, nodes):
             text, note = updated, f"{path} has changed. If you use HAProxy, install that file and reload it."
         else:
             note = f"{path} is left as it is, because Kingbus cannot find its lists there. Compare it with {path}.new."
@@ -112,8 +159,8 @@ def write_configuration(files: ClusterFiles) -> str | None:
     return note
 
 
-def _update(text: str, servers: Sequence[Address], nodes: Sequence[Address]) -> str | None:
-    """Return an edited configuration with these servers and nodes, or None if it lacks one of the lists."""
+def update(text: str, servers: Sequence[Address], nodes: Sequence[Address]) -> str | None:
+    """Return an edited configuration, repaired and with these servers and nodes, or None if it lacks a list."""
     lines = (text if text.endswith("\n") else text + "\n").splitlines(keepends=True)
     for section, addresses in (("source", servers), ("nodes", nodes)):
         if not (found := _server_lines(lines, section)):
@@ -124,20 +171,58 @@ def _update(text: str, servers: Sequence[Address], nodes: Sequence[Address]) -> 
                 lines[number] = ""
         end = max(found) + 1
         lines[end:end] = wanted.values()
+    _repair(lines)
     names = ",".join(_server_lines(lines, "source").values())
     updated, count = _LIST.subn(names, "".join(lines))
     return updated if count else None
 
 
+def _repair(lines: list[str]) -> None:
+    """Add the settings that the files of release 0.3.0 lack, except where a person has made another choice."""
+
+    def words(section: str) -> set[str]:
+        return _words(lines[number] for number in _section(lines, section))
+
+    def add(section: str, text: str) -> None:
+        for header in _section(lines, section)[:1]:  # at the top, so that the section's own settings override it
+            lines[header + 1 : header + 1] = text.splitlines(keepends=True)
+
+    options = words("defaults") | words("nodes")
+    if "ssl" in options and not options & {"sni-auto", "no-sni-auto"}:
+        add("nodes", _NO_SNI)
+    if any(line.startswith("# Kingbus file format") for line in lines):
+        return
+    for section in ("source", "nodes"):
+        if "init-addr" not in words("defaults") | words(section):
+            add(section, _MISSING_HOSTS)
+    keywords = {word for number in _section(lines, "global") for word in lines[number].split()[:1]}
+    if not (keywords & {"user", "uid", "group", "gid"} or _words(lines) & _NEEDS_ROOT):
+        add("global", _DROP_ROOT)
+    lines.insert(0, _FORMAT)
+
+
+def _words(lines: Iterable[str]) -> set[str]:
+    return {word for line in lines for word in line.partition("#")[0].split()}
+
+
+def _section(lines: Sequence[str], name: str) -> list[int]:
+    """Return the line numbers of the backend with this name, or of all sections of this kind, with their headers."""
+    found, is_inside = [], False
+    for number, line in enumerate(lines):
+        if header := _SECTION.match(line):
+            is_inside = name in header.groups()
+        if is_inside:
+            found.append(number)
+    return found
+
+
 def _server_lines(lines: Sequence[str], section: str) -> dict[int, str]:
     """Return the names of a section's servers by line number, except those that a person has named."""
-    found, is_inside = {}, False
-    for number, line in enumerate(lines):
-        if _SECTION.match(line):
-            is_inside = line.split()[1:2] == [section]
-        elif is_inside and (server := re.match(r"\s*server\s+([\w.:-]+:\d+)\s", line)):
-            found[number] = server[1]
-    return found
+    return {
+        number: server[1]
+        for number in _section(lines, section)
+        if (server := re.match(r"\s*server\s+([\w.:-]+:\d+)\s", lines[number]))
+    }
 
 
 def _name(address: Address) -> str:
