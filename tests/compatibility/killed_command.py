@@ -2,6 +2,8 @@
 
     PYTHONPATH=RELEASE python killed_command.py PATTERN ARGUMENTS...
 
+Each line of PATTERN is a regular expression. The command is killed once all of them have matched, in their order.
+
 It is a program of its own, because one process cannot import two versions of Kingbus.
 """
 
@@ -22,12 +24,14 @@ except ModuleNotFoundError:  # after ba3d801
 
 
 def kill_after(pattern: str) -> None:
-    run = Session.run
+    run, awaited = Session.run, pattern.splitlines()
 
     def run_singly(session: Session, *batch: str, **options: float) -> None:
         for statement in batch:
             run(session, statement, **options)
-            if re.search(pattern, statement):
+            if re.search(awaited[0], statement):
+                del awaited[0]
+            if not awaited:
                 os.killpg(0, signal.SIGKILL)
 
     Session.run = run_singly

@@ -76,6 +76,11 @@ class MixedCluster:
 
     def make_leader(self, node: VersionedNode) -> None:
         """Transfer leadership to `node`, and wait until all nodes follow it and commits wait for it."""
+        self.transfer_leadership(node)
+        self.wait_replicating()
+
+    def transfer_leadership(self, node: VersionedNode) -> None:
+        """Make all nodes follow `node`. The source may be down."""
 
         def leads() -> bool:
             if all(local_status(member)["leader"] == node.name for member in self.nodes):
@@ -85,7 +90,6 @@ class MixedCluster:
             return False
 
         wait_until(leads, TIMEOUT, f"{node!r} to lead", interval=0.1)
-        self.wait_replicating()
 
     def wait_replicating(self) -> None:
         """Wait until the leader is the source's semi-sync replica."""

@@ -170,7 +170,8 @@ def _files(directory: Path, pattern: str) -> Iterator[Path]:
 
 
 def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+    member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""  # Python 3.11.2 lacks `TarInfo.replace`
+    return member
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Releases without clone backups neither load one, nor delete a dump in its favour."""
+"""Releases with clone backups share them with this tree. The others neither load one, nor delete a dump for it."""
 
 from __future__ import annotations
 
@@ -8,11 +8,30 @@ from collections.abc import Mapping
 
 import pytest
 from support.commands import KINGBUS, run
+from support.servers.adding_replicas import Shop, address, contents, supervised
 from support.servers.archives import wait_gtids_archived
 from support.servers.fixtures import Pool
 
-from compatibility.versions import released_environment
+from compatibility.versions import WITH_CLONES, Version, released_environment
 from kingbus_node.demo.dba import Dba
+
+
+@pytest.mark.parametrize("release", WITH_CLONES)
+@pytest.mark.parametrize("writer", [Version.OLD, pytest.param(Version.NEW, marks=pytest.mark.long)])
+def test_other_version_restores_a_clone_backup(pool: Pool, release: str, writer: Version) -> None:
+    shop = Shop(pool, "mysql-8.4", options={"plugin-load-add": "mysql_clone.so"})
+    environments = {Version.OLD: released_environment(release, shop.environment), Version.NEW: shop.environment}
+    access = "--config", shop.config, "--defaults-file", shop.login, "--from", address(shop.source)
+    shop.archive()
+    created = run(*KINGBUS, "backup", "create", "--method=clone", *access, "-o", "json", env=environments[writer])
+    shop.source.sql("CALL shop.buy()")
+    shop.archive()
+
+    server = pool.server(shop.release)
+    with supervised(server):
+        restored = run(*shop.command(server, "-o", "json"), env=environments[writer.other])
+    assert json.loads(restored.stdout)["backup"] == json.loads(created.stdout)["id"]
+    assert contents(server) == contents(shop.source)
 
 
 @pytest.mark.long

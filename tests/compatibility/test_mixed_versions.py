@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from http import HTTPStatus
 from unittest.mock import MagicMock
 
 import pytest
@@ -13,7 +14,7 @@ from support.servers.fixtures import Pool, _pool
 from compatibility.commands import SCENARIOS, switchover
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
-from compatibility.versions import EARLIER, RELEASES, Version, VersionedNode, earlier_ones_long
+from compatibility.versions import EARLIER, RELEASES, WITH_CLONES, Version, VersionedNode, earlier_ones_long
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cli.app import main
@@ -76,6 +77,28 @@ def test_earlier_release_leads_after_a_switchover_by_the_new_version(pool: Pool,
     mixed.make_leader(old)
     mixed.check_replication()
     check_plain_commands(old, new)
+
+
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_CLONES))
+def test_each_version_restores_the_route_that_the_other_withdrew(pool: Pool, release: str) -> None:
+    mixed = MixedCluster(pool, release)
+    old, new = mixed.node(Version.OLD), mixed.node(Version.NEW)
+
+    def wait_route(status: HTTPStatus) -> None:
+        def answers() -> set[int]:
+            return {node.request("GET", f"/v1/source/primary/127.0.0.1:{mixed.source.port}")[0] for node in mixed.nodes}
+
+        wait_until(lambda: answers() == {status}, TIMEOUT, f"all nodes to answer {status}", interval=0.1)
+
+    mixed.make_leader(old)
+    for successor in (new, old):
+        mixed.source.kill()
+        wait_route(HTTPStatus.SERVICE_UNAVAILABLE)
+        mixed.transfer_leadership(successor)
+        mixed.source.start()
+        wait_route(HTTPStatus.OK)
+        mixed.wait_protected()
+    mixed.check_replication()
 
 
 def test_source_variables_survive_an_old_leader(mixed: MixedCluster) -> None:

@@ -15,6 +15,7 @@ from unittest import mock
 
 import pytest
 import yaml
+from integration.undo.test_spare import ITEMS, STATEMENT, SpareSite
 from support.commands import KINGBUS, run
 from support.failover.rejoining import CHANGE, assert_equal_replica, rejoin, roles, start_stage, write_errant
 from support.servers.adding_replicas import Shop, address
@@ -24,18 +25,29 @@ from support.servers.restoring_into import channels, user_tables
 from support.servers.undo_site import UndoSite
 
 from compatibility.observe import TIMEOUT
-from compatibility.versions import BEFORE_UNDO, LATEST, WITH_BACKUPS, WITH_UNDO, earlier_ones_long, released_environment
+from compatibility.versions import (
+    BEFORE_UNDO,
+    LATEST,
+    WITH_BACKUPS,
+    WITH_CLONES,
+    WITH_UNDO,
+    earlier_ones_long,
+    released_environment,
+)
+from kingbus_node.dbserver.fingerprints.model import ObjectName
 from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, PROVISION_LOCK
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.jobs.copies import replica
+from kingbus_node.jobs.copies import fill, replica
 from kingbus_node.jobs.recovery.restore import into
 
 MARIADB, MYSQL = "mariadb-10.11", "mysql-8.4"
 LOADING = "^RESET (MASTER|BINARY LOGS)"
-REPLICATING = "^START (SLAVE|REPLICA)"
+REPLICATING = f"{LOADING}\n^START (SLAVE|REPLICA)"  # a restore also tries its channel before the load
 """Statements after which a command is killed: while the server has no whole copy, and once it has one."""
+LOADED = f"{LOADING}\n^RESET (SLAVE|REPLICA)"
+"""The end of a load, before the command has recorded it."""
 SETTINGS = "SELECT @@max_allowed_packet, @@innodb_flush_log_at_trx_commit, @@sync_binlog, @@read_only, @@server_id"
 
 
@@ -61,6 +73,11 @@ def kill_released(release, server, pattern, arguments, cwd=None):
     run_until(release, server, pattern, arguments, cwd)
     assert server.sql(f"SELECT json FROM {JOURNAL_SCHEMA}.journal")
     wait_until(lambda: server.value(f"SELECT IS_FREE_LOCK('{PROVISION_LOCK}')") == 1, TIMEOUT, "the lock to be freed")
+
+
+def wait_sessions_ended(server):
+    sessions = "SELECT 1 FROM information_schema.PROCESSLIST WHERE user = 'root' AND id <> CONNECTION_ID()"
+    wait_until(lambda: not server.sql(sessions), TIMEOUT, "the killed command's sessions to end")
 
 
 class Site(Shop):
@@ -135,9 +152,13 @@ def test_released_backup_is_restored_and_a_killed_restore_is_finished(site, rele
         stored = {path.name for path in (site.directory / "bucket/backup-parts").iterdir()}
         assert stored >= {f"{site.backup}.{part}.00000000" for part in ("fingerprints", "outline")}
     assert f"Backup {site.backup} restores" in run(*KINGBUS, "archive", "verify", "--config", site.config).stdout
-    kill_released(release, server, LOADING, arguments)
+    kill_released(release, server, LOADED if release in WITH_CLONES else LOADING, arguments)
+    server.sql("SET sql_log_bin = 0", "DROP TABLE IF EXISTS shop.link")
     assert site.restore(server, dry_run=True).dump.name == site.backup
-    restore()
+    with mock.patch.object(fill, "drop_all_but", wraps=fill.drop_all_but) as emptying:
+        restore()
+    _, kept = emptying.call_args.args
+    assert (ObjectName.of_table("shop", "scans") in kept) == (release in WITH_CLONES)
     assert_restored()
 
     server.sql("SET sql_log_bin = 0", "DROP DATABASE shop")
@@ -241,8 +262,7 @@ def test_killed_undo_is_finished_and_the_release_does_not_repeat_it(pool, releas
     names = site.mistake("DELETE FROM t")
     arguments = site.arguments(*names, "--yes", "--batch-rows=2", "-o", "json")
     run_until(release, site.source, "^COMMIT AND NO CHAIN", arguments)
-    sessions = "SELECT 1 FROM information_schema.PROCESSLIST WHERE user = 'root' AND id <> CONNECTION_ID()"
-    wait_until(lambda: not site.source.sql(sessions), TIMEOUT, "the killed command's sessions to end")
+    wait_sessions_ended(site.source)
 
     site.run("DELETE FROM t")  # now only the record in the binlog tells what was undone
     assert site.undo(*names)["rows_undone_before"] == 2
@@ -250,3 +270,20 @@ def test_killed_undo_is_finished_and_the_release_does_not_repeat_it(pool, releas
     with site.unchanged():
         repeated = json.loads(run(*KINGBUS, *arguments, env=released_environment(release)).stdout)
     assert repeated["rows_undone_before"] == 5
+
+
+@pytest.mark.parametrize("release", WITH_CLONES)
+@pytest.mark.parametrize("server_release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
+def test_killed_undo_is_finished_from_the_spare_that_the_release_prepared(pool, release, server_release):
+    site = SpareSite(pool, server_release)
+    site.begin(*map(ITEMS.format, ("t", "dropped")))
+    names = site.mistake(f"{STATEMENT}DROP TABLE dropped; UPDATE t SET price = 0")
+    spare = f"--spare={address(site.spare)}", f"--config={site.archived.config}"
+    run_until(release, site.source, "^COMMIT AND NO CHAIN", site.arguments(*names, *spare, "--yes", "--batch-rows=2"))
+    for server in (site.source, site.spare):
+        wait_sessions_ended(server)
+
+    done = site.with_spare(*names)
+    assert "nothing is restored" in done["stderr"]
+    assert done["rows_undone_before"] == 2
+    site.assert_equals_twin()

@@ -12,7 +12,7 @@ from support.servers.installed import contents, machine, starts
 from support.servers.reader import Reader
 from support.servers.shell import Shell
 
-from compatibility.versions import BEFORE_UNDO, WITH_BACKUPS, WITH_UNDO, earlier_ones_long, released_code
+from compatibility.versions import BEFORE_CLONES, BEFORE_UNDO, WITH_BACKUPS, WITH_UNDO, released_code
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import connect
 
@@ -39,7 +39,7 @@ def install(shell: Shell, release: str) -> tuple[Reader, str, Path, Path]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", earlier_ones_long(WITH_UNDO))
+@pytest.mark.parametrize("release", WITH_UNDO)
 def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell, release: str) -> None:
     reader, host, cluster, etc = install(shell, release)
     shared, files = cluster / "kingbus.yaml", set(cluster.rglob("*"))
@@ -48,9 +48,10 @@ def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell,
     reader.type(f"kingbus setup {host}\n. cluster/env\nkingbus config apply")
     assert "90d" in (etc / "kingbus.yaml").read_text()
     connect(3306, host=host, user="repl", password="changed").close()
-    assert files - set(cluster.rglob("*")) == {cluster / host / "shared.yaml"}  # a link that nothing extends any more
+    unused_links = {cluster / host / "shared.yaml"} if release in BEFORE_CLONES else set()
+    assert files - set(cluster.rglob("*")) == unused_links
 
-    # For the release, whole copies count, as after its `setup --copies`. It turns them into links again.
+    # An edit of a whole copy counts for the release too. 40b5b9f then turns the copies into links again.
     own = cluster / host / "kingbus.yaml"
     own.write_text(own.read_text().replace("90d", "91d"))
     reader.type("PYTHONPATH=$(cat machines/*/release) kingbus config apply")

@@ -30,6 +30,7 @@ RELEASES = {
     "aecb160": "aecb160266e0c48a08fa4541e116fcb665ee2962",
     "ba3d801": "ba3d8019bbbe5f05dab712f77da91025ee6a73dd",
     "40b5b9f": "40b5b9fd89bce625d84e4d1caeaac2746898325a",
+    "e207f4d": "e207f4dbadc917accea0099b62af1f10a2ae6cb9",
 }
 """The commit of each release, oldest first."""
 *EARLIER, LATEST = RELEASES
@@ -40,6 +41,9 @@ WITH_BACKUPS = tuple(release for release in RELEASES if release not in BEFORE_BA
 BEFORE_UNDO = (*BEFORE_BACKUPS, "ba3d801")
 """The releases that also lack fingerprints, drains, automatic rewinds, groups, and one shared file in `cluster/`."""
 WITH_UNDO = tuple(release for release in RELEASES if release not in BEFORE_UNDO)
+BEFORE_CLONES = (*BEFORE_UNDO, "40b5b9f")
+"""The releases that also lack the route in the log, resumed loads, spares, and the expiry of archived binlogs."""
+WITH_CLONES = tuple(release for release in RELEASES if release not in BEFORE_CLONES)
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
 # A child process does not report its version number. This is the only change to the released code: a process that

@@ -6,7 +6,7 @@ import json
 import os
 
 import pytest
-from compatibility.versions import LATEST, released_environment
+from compatibility.versions import BEFORE_CLONES, released_environment
 from support.servers.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.nodes import execute
@@ -18,7 +18,7 @@ from kingbus_node.demo.waiting import wait_until
 
 @pytest.mark.parametrize(
     ("flavor", "release"),
-    [(Flavor.MARIADB, ""), pytest.param(Flavor.MYSQL, LATEST, marks=pytest.mark.long)],
+    [(Flavor.MARIADB, ""), pytest.param(Flavor.MYSQL, BEFORE_CLONES[-1], marks=pytest.mark.long)],
     ids=["mariadb", "mysql-released"],
 )
 def test_node_takes_pruned_binlogs_for_expired(pool, tmp_path, monkeypatch, flavor, release):
