@@ -34,7 +34,7 @@ from kingbus_node.admin.serve_backend import ServeBackend
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.filtered_recorder import FilteredRecorder
-from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS, REJOIN_KEY, ClusterOptions, PeerTlsError
+from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS, REJOIN_KEY, STALL_CAUSES, ClusterOptions, PeerTlsError
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
@@ -326,6 +326,7 @@ class Node:
             POSITIONS: "yes",
             REJOIN_KEY: "yes",
             MARKED_DUMPS: "yes",
+            STALL_CAUSES: "yes",
         }
         options = ClusterOptions.of(
             config.raft,

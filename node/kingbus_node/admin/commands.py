@@ -16,7 +16,7 @@ from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar, cast
 
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.replicas import Serving, UserFilter
-from kingbus_node.api.source import SourceDetails
+from kingbus_node.api.source import SourceDetails, WaitsFor
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.cluster import Cluster
@@ -24,7 +24,7 @@ from kingbus_node.cluster.filtered_replicas import without_filtered
 from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, leadership_errors
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
-from kingbus_node.cluster.options import REJOIN_KEY
+from kingbus_node.cluster.options import REJOIN_KEY, STALL_CAUSES
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
@@ -144,9 +144,13 @@ class AdminCommands:
     def _details(self) -> SourceDetails:
         """Return the source details without checking leadership, which may have moved since a command succeeded."""
         status, state = self._ingest.status(), self._log.state
+        view = source_view(status, state, is_leader=True)
+        is_new_cause = view.commits_wait_for in (WaitsFor.SERVER, WaitsFor.TRANSACTION)
+        if is_new_cause and self._cluster.members_without(STALL_CAUSES):
+            view = replace(view, commits_wait_for=None)  # such a node could not decode the answer that it forwards
         return SourceDetails(
             settings=settings_view(settings.for_display(self._config, state.metadata)),
-            status=source_view(status, state, is_leader=True),
+            status=view,
             missing=status.missing,
             identity=status.identity,
             tls=status.tls,

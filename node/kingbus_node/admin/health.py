@@ -146,6 +146,12 @@ def _progress_findings(status: Status) -> Iterator[Finding]:
     elif source.commits_wait_for is WaitsFor.LOCK:
         advice = "Wait for the backup or other session that holds it, or end that session"
         yield Finding("commits are waiting for a global read lock on the source", waited, advice)
+    elif source.commits_wait_for is WaitsFor.TRANSACTION:
+        advice = "Find the session that holds it in information_schema.INNODB_TRX or SHOW PROCESSLIST, and end it"
+        yield Finding("writes are waiting for a row or table lock on the source", waited, advice)
+    elif source.commits_wait_for is WaitsFor.SERVER:
+        advice = "See SHOW PROCESSLIST there. A long commit, such as one that fills a FULLTEXT index, ends by itself"
+        yield Finding("commits are waiting inside the source, with no sign of a disk fault", waited, advice)
     for server in status.servers:
         if server.restarts >= CRASH_LOOP:
             reason, advice = f"it {describe_restarts(server.restarts)}", f"Find the cause in its error log{promote}"

@@ -14,6 +14,8 @@ class WaitsFor(StrEnum):
     ACKNOWLEDGEMENT = auto()
     DISK = auto()
     LOCK = auto()
+    SERVER = auto()
+    TRANSACTION = auto()
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,8 @@ REJOIN_KEY = "rejoin_key"
 """The key by which a node says that it accepts ``source.failover.rejoin`` in its configuration."""
 MARKED_DUMPS = "marked_dumps"
 """The key by which a node says that it marks its semi-sync dumps on the source: see `source.other_replicas`."""
+STALL_CAUSES = "stall_causes"
+"""The key by which a node says that it knows the causes ``server`` and ``transaction`` of waiting commits."""
 
 
 class PeerTlsError(RaftError):

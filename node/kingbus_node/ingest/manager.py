@@ -134,7 +134,7 @@ class IngestManager:
         self._on_ack = on_ack
         self._lend = lend
         self._cluster = cluster
-        self._monitor = CommitMonitor(self._source_to_monitor, self._poll_now)
+        self._monitor = CommitMonitor(self._source_to_monitor, self._poll_now, lambda: log.state.executed)
         self._marks = DumpMarks(lambda: cluster.members_without(MARKED_DUMPS))
         self.metadata = MetadataWriter(log)
         self._live = live

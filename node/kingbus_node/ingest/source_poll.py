@@ -204,7 +204,8 @@ class SourcePoll:
                 logger.warning("source %s: connecting again, because it has left its group", current.endpoint)
                 reader.reconnect()
                 return INTERVAL
-            if (commits := self._commits(current.endpoint)) is not None and commits.stall is WaitsFor.DISK:
+            commits = self._commits(current.endpoint)
+            if commits is not None and commits.stall in (WaitsFor.DISK, WaitsFor.SERVER):
                 return INTERVAL  # each question about its binlog would leave a session hanging
             semi_sync = _semi_sync(connection, info)
             missing = 0 if at_login.semi_sync else max(0, semi_sync.needed - semi_sync.clients)

@@ -12,14 +12,19 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kingbus_node.api.source import WaitsFor
+from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter, ServerConnection
-from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.commits import (
+    CommitCounters,
+    Stage,
     WaitingSessions,
+    is_status_blocked,
     read_binlog_bytes,
     read_commit_counters,
+    read_transaction_age,
     read_waiting_sessions,
 )
 from kingbus_node.dbserver.facts.grants import read_grants
@@ -55,12 +60,21 @@ class _Result(NamedTuple):
 class CommitMonitor:
     """A thread that watches the source's commits. Call `start` and `stop` once each."""
 
-    def __init__(self, target: Callable[[], Target | None], on_replicas: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        target: Callable[[], Target | None],
+        on_replicas: Callable[[], None],
+        received: Callable[[], ExecutedSet | None],
+    ) -> None:
         """`target` returns the server to poll now, or None for no polling.
         `on_replicas` is called when the number of its semi-sync replicas changes.
+        `received` returns the transactions in the log.
         """
         self._target = target
         self._on_replicas = on_replicas
+        self._received = received
+        self._has_unanswered_status = False
+        self._reads_tables = True  # see `_sample`
         self._identity: str | None = None  # of the connected server, if it was checked
         self._login: tuple[object, ...] = ()  # its address, and the account
         self._replicas: int | None = None
@@ -114,24 +128,57 @@ class CommitMonitor:
 
     def _poll(self, target: Target) -> None:
         server = self._connect(*target)
-        if (counters := read_commit_counters(server)) is None:
+        if self._has_unanswered_status and is_status_blocked(server):  # asking again would leave one more session
+            self._observe(
+                server, Sample(time.monotonic(), CommitCounters(), self._sessions(server), 0, is_blocked=True)
+            )
+            return
+        self._has_unanswered_status = True
+        counters = read_commit_counters(server)
+        self._has_unanswered_status = False
+        if counters is None:
             self._refused = target, time.monotonic() + _AFTER_REFUSAL
             return
         if counters.semi_sync_replicas != self._replicas:
             self._replicas = counters.semi_sync_replicas
             self._on_replicas()
-        if self.progress(server.endpoint) is None:
-            self._tracker = ProgressTracker()
         is_quiet = not self._tracker.has_moved(counters) and not counters.awaiting_ack
-        sessions = read_waiting_sessions(server, counters) if is_quiet and self._sees_sessions else WaitingSessions()
-        written = read_binlog_bytes(server) if self._sees_bytes else None
-        self._sees_bytes = written is not None
-        sample = Sample(time.monotonic(), counters, sessions, written or counters.data_bytes)
-        self._result = result = _Result(server.endpoint, self._tracker.observe(sample), sample.time)
+        sample = self._sample(server, counters, is_quiet=is_quiet)
+        result = self._observe(server, sample)
+        is_over = result.progress.waits_for is None and not (sample.sessions and sample.sessions.are_busy)
+        if is_over and not self._reads_tables:
+            self._reads_tables, self._tracker = True, ProgressTracker()  # `Sample.written` may count other bytes now
         if counters.connections > int(read_variable(server, "max_connections") or 0):
             self._disconnect()  # this may be the one connection that is reserved for administrators
         elif is_quiet and self._sees_binlog and not self._sees_sessions and result.progress.waits_for is None:
             self._await_binlog(server, result)
+
+    def _sample(self, server: ServerConnection, counters: CommitCounters, *, is_quiet: bool) -> Sample:
+        """Add the details to the counters. If a system table hangs, do without those tables until the stall is over."""
+        started, written, age = time.monotonic(), None, 0
+        try:
+            sessions = self._sessions(server) if is_quiet else WaitingSessions()
+            if self._reads_tables:
+                written = read_binlog_bytes(server) if self._sees_bytes else None
+                self._sees_bytes = written is not None
+                if written is None and sessions is not None and sessions.commit is Stage.IN_BINLOG:
+                    age = read_transaction_age(server, sessions.committing)
+        except ServerError:
+            if time.monotonic() - started >= _TIMEOUT:
+                self._reads_tables, self._tracker = False, ProgressTracker()
+            raise
+        return Sample(time.monotonic(), counters, sessions, written or counters.data_bytes, age)
+
+    def _sessions(self, server: ServerConnection) -> WaitingSessions | None:
+        if not self._sees_sessions:
+            return None
+        return read_waiting_sessions(server, self._received(), reads_tables=self._reads_tables)
+
+    def _observe(self, server: ServerConnection, sample: Sample) -> _Result:
+        if self.progress(server.endpoint) is None:
+            self._tracker = ProgressTracker()
+        self._result = result = _Result(server.endpoint, self._tracker.observe(sample), sample.time)
+        return result
 
     def _await_binlog(self, server: ServerConnection, result: _Result) -> None:
         """Ask for the binlog's end, which hangs while a commit cannot be written. Without PROCESS, nothing else shows

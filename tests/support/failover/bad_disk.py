@@ -18,7 +18,9 @@ def with_breakable_disk(server):
 
 @contextmanager
 def broken_disk(server, how):
-    """`how` is "hung", "full", or "tables" for a disk on which only the binlog still has room."""
+    """`how` is "hung", "full", or "tables" for a disk on which only the binlog still has room.
+    With "hung-data", "hung-redo" or "hung-binlog", only those files hang.
+    """
     flag = server.directory / f"disk-{how}"
     flag.touch()
     try:

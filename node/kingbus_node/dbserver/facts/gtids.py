@@ -69,3 +69,8 @@ def read_gtids(server: Queries) -> ServerGtids:
 def parse_gtid_owned(text: str) -> GtidSet:
     """Return the GTIDs in MySQL's gtid_owned without their owners. Raises BinlogError."""
     return GtidSet.parse(_THREAD_ID.sub(lambda found: "," if found[1] else "", text))
+
+
+def gtid_owners(text: str) -> set[int]:
+    """Return the ids of the sessions in MySQL's gtid_owned."""
+    return {int(found[0][1:]) for found in _THREAD_ID.finditer(text)}
