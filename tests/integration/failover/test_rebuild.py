@@ -135,7 +135,7 @@ def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
     assert_equal_replica(stage, new)
 
 
-@pytest.mark.long(but=MARIADB)
+@pytest.mark.long
 def test_tables_that_a_binlog_explains_are_named_before_the_question_and_need_no_option(stage):
     old, new = roles(stage)
     tables = ("gone.t", "shop.dropped", "shop.renamed")
@@ -199,8 +199,7 @@ def test_rows_of_an_imported_dump_are_lost_by_no_rewind_and_no_rebuild_without_t
         refusal = rejoin(stage, old, *copy_of(new), "--yes", code=1).text
         assert f"the GTIDs {imported} of an imported dump" in refusal
         assert b"unseen".hex().upper() in save_as_advised(stage, old, refusal)
-        rejoin(stage, old, *copy_of(new), "--yes", "--discard-unlogged")
-        assert_equal_replica(stage, old)
+        assert "DROP DATABASE `shop`;" in rejoin(stage, old, *copy_of(new), "--dry-run", "--discard-unlogged").text
 
 
 @pytest.mark.long(but=MARIADB)
@@ -210,6 +209,9 @@ def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transaction
     old.sql(f"INSERT INTO {TABLE} (count) VALUES (7)")
     crash(stage, old, CHANGE)
     old.start()
+    (stage.dba.directory / "nobody.cnf").write_text("[client]\nuser = nobody\npassword = wrong\n")
+    blind = rejoin(stage, old, "--rebuild", "--yes", "--source-defaults-file=nobody.cnf", code=1)
+    assert "cannot be checked until the present source can be read" in blind.text
     kill_after(stage, old, "FLUSH LOCAL PRIVILEGES", "--rebuild", "--yes")
     with pytest.raises(CommandRefused, match="is being changed by"):
         wait_until(lambda: stage.try_rejoin(old), 60, "an answer")

@@ -42,9 +42,9 @@ def test_schedule_keeps_its_backup_and_marks_only_a_candidate_that_differs(begin
     def schedule():
         return run(*KINGBUS, "backup", "scheduled", *files, "--keep=9", "--verify-candidates", check=False)
 
-    def verify(*options, login=LOGIN):  # the CronJob's login comes from a pipe too
+    def verify(*options):  # the CronJob's login comes from a pipe too
         options += (f"--admin=127.0.0.1:{node.admin_port}", "--defaults-file=/dev/stdin", "-ojson")
-        done = run(*KINGBUS, "candidates", "verify", *options, stdin=login, check=False)
+        done = run(*KINGBUS, "candidates", "verify", *options, stdin=LOGIN, check=False)
         return done.returncode, *(one["result"] for one in json.loads(done.stdout)["candidates"])
 
     candidate.sql("STOP REPLICA SQL_THREAD")
@@ -67,8 +67,7 @@ def test_schedule_keeps_its_backup_and_marks_only_a_candidate_that_differs(begin
     stage.wait_protected()
 
     drift(candidate, "DELETE FROM crm.t WHERE id = 2")
-    assert verify(login="[client]\nuser = root\n") == (1, "different")
-    assert candidate.sql(f"SELECT * FROM {Mark.DIFFERS}.tables") == [("crm", "t")]
+    drift(candidate, f"CREATE DATABASE {Mark.NOT_COMPARED}")
     assert verify() == (1, "different")  # a mark that the account could not remove does not stop the comparison
     rejoin(stage, candidate, *stage.rebuild_options("dump"))
     stage.wait_protected()

@@ -19,7 +19,7 @@ from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.copies.server_ids import refuse_source
-from kingbus_node.jobs.recovery.rewind.discarding import DiscardedData, imported_gtids
+from kingbus_node.jobs.recovery.rewind.discarding import DiscardedData
 
 
 def has_cluster_history(session: DbaSession, cluster: ClusterView) -> bool:
@@ -52,13 +52,10 @@ class Replacement:
             )
         refuse_source(session, session.variables(), cluster)
         refuse_if_in_use(session, session.variables(), [cluster.source], Use.FENCED)
-        if not has_cluster_history(session, cluster):
-            return
-        position, imported = read_position(session), imported_gtids(session, cluster)  # `confirm` judges the latter
-        if errant := cluster.errant_gtids(session, position.beyond(imported) if imported else position):
+        if has_cluster_history(session, cluster) and (errant := cluster.errant_gtids(session, read_position(session))):
             raise OperationError(
                 f"{self._name} has this cluster's data, and transactions that the cluster lacks: {errant}. Run "
-                f"{cluster.rebuild_command(self._name)}, which saves them first",
+                f"{cluster.rebuild_command(self._name)}, which first saves them, or tells you how to",
                 Reason.POSITION,
             )
 

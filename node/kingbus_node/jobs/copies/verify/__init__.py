@@ -4,7 +4,7 @@ Whatever is equal on both, once they have all that the source had, is proven. A 
 one of them has seen first, so it counts only if it is seen again while the source cannot change the object.
 
 `replica`      what `replicas verify` does before and after the comparison
-`candidates`   runs that for each failover candidate, and marks those that differ
+`candidates`   runs that for each failover candidate
 `compare`      the order of the steps
 `servers`      the sessions, and snapshots on both servers at a position of the source
 `survey`       reads everything once, without a lock, and collects the suspects

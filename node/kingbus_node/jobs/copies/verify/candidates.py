@@ -1,5 +1,6 @@
-"""The job of ``kingbus candidates verify``, which the backups' schedule runs: compares each candidate with the source,
-and marks those that differ.
+"""The job of ``kingbus candidates verify``, which the backups' schedule runs: compares each candidate with the source.
+
+`verify_replica` records each result in the cluster's log, which keeps a server that differs from being promoted.
 """
 
 from __future__ import annotations
@@ -14,14 +15,8 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job, missing_privileges
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.facts.identity import read_identity
-from kingbus_node.dbserver.fingerprints.model import Kind
-from kingbus_node.dbserver.markers import Mark, has_unfinished_work, read_marks
-from kingbus_node.dbserver.same_server import check_identity
+from kingbus_node.dbserver.markers import has_unfinished_work, read_marks
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.cluster import read_cluster
-from kingbus_node.jobs.copies.journal import unfinished_command
-from kingbus_node.jobs.copies.marking import set_mark
 from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import MYSQL_PORT, Address
@@ -70,33 +65,8 @@ def _verify(context: JobContext, server: Address, health: ServerHealth, patience
     with closing(session):
         if has_unfinished_work(session):
             raise OperationError("another command is changing it, or has not finished there", Reason.UNFINISHED)
-        identity = read_identity(session).key
+        # An account that only reads can settle a doubt in the log, but cannot remove a mark from the server.
         may_write = not missing_privileges(session.grants, session.dialect, Job.FILL)
         clears_mark = may_write or not read_marks(session)
     result = verify_replica(context, VerifyReplicaRequest(server, None, (), patience, clears_mark))
-    verdict = result.verdict
-    if verdict.outcome is Outcome.DIFFERENT:
-        problem = _mark(context, server, identity, verdict) if may_write else f"{context.login.user} may only read"
-        if problem:
-            verdict.notes.append(f"The mark {Mark.DIFFERS} was not written on the server itself: {problem}.")
-        else:
-            verdict.notes.append(f"Marked {server} with the database {Mark.DIFFERS}.")
-    return CandidateVerdict(server, result.against, verdict)
-
-
-def _mark(context: JobContext, server: Address, identity: str, verdict: Verdict) -> str:
-    """Mark the server that was compared. Return why that was not possible, or ''."""
-    names = (difference.name for difference in verdict.differences)
-    try:
-        with closing(DbaSession(context.login, server, context.observer, job=Job.FILL)) as session:
-            check_identity(session.connection, identity)
-            session.lock()  # no promotion of it begins after this
-            cluster = read_cluster(context.client)
-            if cluster.state.metadata.promotion is not None or cluster.source_identity.key == identity:
-                return "a promotion has begun meanwhile"
-            if command := unfinished_command(session):
-                return f"`kingbus {command}` has begun there meanwhile"
-            set_mark(session, Mark.DIFFERS, {(name.database, name.name) for name in names if name.kind is Kind.TABLE})
-    except (OperationError, ServerError, AdminError) as error:
-        return str(error).rstrip(".")
-    return ""
+    return CandidateVerdict(server, result.against, result.verdict)

@@ -49,7 +49,7 @@ _Contents: TypeAlias = Mapping[str, Collection[TableName]]  # the tables and vie
 _CREATING: Final = ("CREATE TABLE", "CREATE VIEW", "CREATE SEQUENCE", "RENAME")
 
 
-def imported_gtids(server: Queries, cluster: ClusterView) -> GtidSet:
+def _imported_gtids(server: Queries, cluster: ClusterView) -> GtidSet:
     """Return the GTIDs of other servers that this one has in no binlog, and that the source lacks. MariaDB has none.
 
     Its own purged GTIDs do not count: those are ordinary errant transactions, which were logged once.
@@ -112,8 +112,8 @@ class DiscardedData:
         """
         if self._options.discard_unlogged:
             return
-        imported = imported_gtids(self._session, self._cluster)
-        if not imported and not self._cluster.was_source(read_identity(self._session)):
+        imported = _imported_gtids(self._session, self._cluster)
+        if not imported and not self._was_source():
             return
         unexplained = self._unexplained_tables(saved)
         if imported:
@@ -125,6 +125,11 @@ class DiscardedData:
         else:
             sign = f"it was a source, and no binlog explains why only it has {list_some(list(map(str, unexplained)))}"
         raise OperationError(self._refusal(sign, {table.database for table in unexplained}), Reason.NOT_EMPTY)
+
+    def _was_source(self) -> bool:
+        """Go by the address too: ``candidates add`` asks the user to give a former source another identity."""
+        addresses = {known.address for known in self._cluster.state.metadata.known_sources.values()}
+        return self._cluster.was_source(read_identity(self._session)) or str(self._session.address) in addresses
 
     def _unexplained_tables(self, saved: Iterable[Transaction]) -> list[TableName]:
         """Return the tables that the source lacks, except those that a saved transaction has created, and those that
