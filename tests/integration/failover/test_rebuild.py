@@ -186,8 +186,8 @@ def save_as_advised(stage, server, refusal):
 def test_rows_of_an_imported_dump_are_lost_by_no_rewind_and_no_rebuild_without_the_option(pool, tmp_path):
     with closing(start_stage(pool, MYSQL, tmp_path / "stage")) as stage:
         old, new = roles(stage)
-        stage.restart_with(**stage.settings | {"failover": stage.settings["failover"] | {"rejoin": "rewind"}})
         old.sql(f"GRANT ALL ON *.* TO {ADMIN_USER}")
+        stage.restart_with(**stage.settings | {"failover": stage.settings["failover"] | {"rejoin": "rewind"}})
         roles(stage)
         stage.cut_off(old)  # the source fails before the leader has noticed the import
         imported = "11111111-1111-1111-1111-111111111111:1-5"
