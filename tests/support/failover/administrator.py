@@ -138,11 +138,20 @@ class Administrator:
         if copies := re.search("--rebuild|--replace", command):
             command += " --yes"
         testbed = self._testbed
-        server = next((one for one in testbed.servers if testbed.name(one) in command.split()), None)
+        server = next((one for one in testbed.servers if testbed.name(one) in command.split()[:3]), None)
         with supervised(server) if copies else nullcontext():
             done = self.run(command)
-            if copies and done.returncode and "--from" in done.stderr and (source := testbed.source()):
+            if (
+                copies
+                and done.returncode
+                and "--from" in done.stderr
+                and "--from" not in command
+                and (source := testbed.source())
+            ):
                 done = self.run(f"{command} --from {testbed.name(source)} --method dump")
+        if copies and "has not restarted" in done.stderr:  # after a clone, on a busy machine
+            server.start()
+            done = self.run(command)
         if re.search("--upgrade=FORCE|use a server that is not older", output := done.stderr + done.stdout):
             self._upgrade(server)
         return advised_commands(output) if done.returncode else ()
