@@ -28,7 +28,8 @@ def account_warnings(session: DbaSession, version: tuple[int, ...]) -> Iterator[
     if () < version[:2] < session.dialect.series:
         yield (
             f"{session.address} gets the system tables of version {version[0]}.{version[1]}, with which statements "
-            f"such as GRANT may fail, in replication too. After this command, {session.dialect.how_to_upgrade}."
+            f"such as GRANT may fail, in replication too. After this command, {session.dialect.how_to_upgrade}. "
+            "If the command has failed, run it again after that."
         )
     loaded = loaded_plugins(session)
     accounts = session.after_changes(lambda: accounts_by_plugin(session)) or {}

@@ -176,7 +176,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
         if client.stale:
             raise OperationError(f"{client.stale}. Try again, or name another node with --admin")
         serving = client.serving()
-        state = _log_state(serving)
+        state = log_state(serving)
         if state.executed is not None:
             return ClusterView(
                 nodes=nodes or [Address.parse(node) for node in serving.nodes],
@@ -186,7 +186,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
                 replicas={replica.uuid or replica.id: replica.server_id for replica in status.replicas},
                 has_failover=status.failover != "off",
                 state=state,
-                read_state=lambda: _log_state(client.serving()),
+                read_state=lambda: log_state(client.serving()),
                 filtered_users=serving.filtered_users,
                 api=client,
             )
@@ -195,5 +195,5 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     raise OperationError("the cluster has no binlogs yet: see `kingbus status`")
 
 
-def _log_state(serving: Serving) -> LogState:
+def log_state(serving: Serving) -> LogState:
     return LogState.from_json(json.loads(serving.log))

@@ -11,6 +11,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
+from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import DEFAULT_URL, AdminError
 from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.patient_bucket import outlasting_outages
@@ -34,6 +36,7 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.markers import has_unfinished_work
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import log_state
 from kingbus_node.jobs.copies.donor_profile import read_profile
 from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
@@ -48,6 +51,7 @@ from kingbus_node.jobs.recovery.backup.clone_recorder import CloneRecorder
 from kingbus_node.jobs.recovery.backup.first_upload import await_archive
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
@@ -108,9 +112,11 @@ def create_backup(
     ServerError, StoreError or OSError, and then leaves no backup.
     """
     login, catalog, kind = context.login, await_archive(context, request.server), request.kind
+    # A backup of a named server needs no cluster.
+    client = context.client if request.server is None or context.client.url != DEFAULT_URL else None
 
     def check(server: Address, login: Login) -> None:
-        _check_server(catalog, login, server, kind)
+        _check_server(catalog, client, login, server, kind)
         if kind is BackupKind.DUMP:
             Dump(login, server)  # checks the account
 
@@ -122,7 +128,7 @@ def create_backup(
     assert request.server is not None or kind is not BackupKind.COMMAND
     job = Job.DUMP if kind is BackupKind.DUMP else Job.INSPECT
     address, login = (request.server, login) if request.server else choose_server(context, check, job)
-    end, dialect, identity, filters, warnings, is_encrypted = _check_server(catalog, login, address, kind)
+    end, dialect, identity, filters, warnings, is_encrypted = _check_server(catalog, client, login, address, kind)
     recorder, outline = None, DumpOutline()
     if request.command is not None:
         running = _command(request.command, login, address)
@@ -183,7 +189,9 @@ def _deleted_on_failure(store: BackupStore, backup_id: str) -> Iterator[None]:
         raise
 
 
-def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, kind: BackupKind) -> _Checked:
+def _check_server(
+    catalog: ArchiveCatalog, client: AdminClient | None, login: Login, address: Address, kind: BackupKind
+) -> _Checked:
     """Raise OperationError unless the archive's binlogs can roll a backup of the server forward."""
     end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
     by_position = end.metadata.by_position
@@ -217,7 +225,8 @@ def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, kind:
     if by_position:
         refuse_unless_source(address, identity, end)
     else:
-        check_gtids(address, identity, gtids, end, is_replica=is_replica, is_writable=is_writable)
+        known = _with_current_marks(end, client) if client is not None and is_replica else end
+        check_gtids(address, identity, gtids, known, is_replica=is_replica, is_writable=is_writable)
     warnings = []
     if check_archive_history(catalog, end, login, address) is History.UNPROVEN and end.executed:
         warnings.append(describe_unproven(address))
@@ -227,6 +236,15 @@ def _check_server(catalog: ArchiveCatalog, login: Login, address: Address, kind:
             "in the backup. Remove the filter, and take a new backup."
         )
     return _Checked(end, dialect, identity, filters, warnings, is_encrypted)
+
+
+def _with_current_marks(end: LogState, client: AdminClient) -> LogState:
+    """Return the archive's end with the cluster's list of servers that may lack rows, which can be an upload ahead."""
+    with contextlib.suppress(AdminError):
+        current = log_state(client.serving()).metadata
+        if current.cluster_uuid == end.metadata.cluster_uuid:
+            return replace(end, metadata=end.metadata | Metadata.filtered_replicas.to(current.filtered_replicas))
+    return end
 
 
 def check_gtids(
