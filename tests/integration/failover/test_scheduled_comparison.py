@@ -47,6 +47,10 @@ def test_schedule_keeps_its_backup_and_marks_only_a_candidate_that_differs(begin
         done = run(*KINGBUS, "candidates", "verify", *options, stdin=LOGIN, check=False)
         return done.returncode, *(one["result"] for one in json.loads(done.stdout)["candidates"])
 
+    def back_up_candidate():
+        options = f"--from={stage.name(candidate)}", f"--admin=127.0.0.1:{node.admin_port}"
+        return run(*KINGBUS, "backup", "create", *files, *options, check=False)
+
     candidate.sql("STOP REPLICA SQL_THREAD")
     source.sql("INSERT INTO crm.t VALUES (1), (2)")
     assert verify("--timeout=100ms") == (3, "incomplete")
@@ -60,10 +64,12 @@ def test_schedule_keeps_its_backup_and_marks_only_a_candidate_that_differs(begin
     assert "crm.t has 1 row instead of 2" in done.stdout
     wait_until(lambda: "differs from the source" in str(stage.view()), 60, "the leader to rule out the candidate")
     assert "which differs from the source" in rejoin(stage, candidate, "--rebuild", "--yes", code=1).text
+    assert "must not be backed up" in back_up_candidate().stderr
 
     drift(candidate, "INSERT INTO crm.t VALUES (2)")
     done = schedule()
     assert (done.returncode, "Backing up the source" in done.stderr) == (0, True), done.stdout + done.stderr
+    assert back_up_candidate().returncode == 0
     stage.wait_protected()
 
     drift(candidate, "DELETE FROM crm.t WHERE id = 2")
