@@ -103,7 +103,11 @@ class FailoverEnv:
         releases = [*[release] * (servers - 1), last_release or release]
         databases = [launch(pool.new_server(name, options)) for name in releases]
         proxies = [pool.proxy(server.port) for server in databases]
-        databases[0].sql(*accounts(databases[0].binaries, rewinds=rejoin == "rewind"))
+        if len(set(releases)) == 1:
+            databases[0].sql(*accounts(databases[0].binaries, rewinds=rejoin == "rewind"))
+        else:  # a GRANT of one release can stop the replication of another
+            for server in databases:
+                server.sql("SET sql_log_bin = 0", *accounts(server.binaries, rewinds=rejoin == "rewind"))
         proxied = ProxiedServer(proxies[0].port, databases[0].public_key)
         settings = failover_settings(directory, databases, [proxy.port for proxy in proxies], mode)
         settings["failover"] |= failover or {}
