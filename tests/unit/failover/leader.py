@@ -66,7 +66,9 @@ class Leader(Topology):
             contact=time.monotonic() + 3600,
         )
         self.ingest = SimpleNamespace(status=lambda: self.reader, metadata=SimpleNamespace(commit=self._commit))
-        super().__init__(LiveConfig(seen.config), SimpleNamespace(state=seen.state), self.cluster, self.ingest, list)
+        super().__init__(
+            LiveConfig(seen.config), SimpleNamespace(state=seen.state), self.cluster, self.ingest, list, dict
+        )
         self._monitor = SimpleNamespace(polls=seen.polls, poll_now=lambda _: None)
         self.outage = seen.outage
 

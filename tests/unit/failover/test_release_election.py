@@ -1,4 +1,5 @@
 """A node of a deleted cluster is elected just after the leader has released the source and exited."""
+
 from __future__ import annotations
 
 import threading
