@@ -94,7 +94,7 @@ class FailoverController:
         self.topology = Topology(live, log, cluster, ingest, filtered_users, stale_logins)
         self._runner = PromotionRunner(self.topology, ingest, switcher)
         self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
-        self.doubts = DoubtRecorder(self.topology)
+        self.doubts = DoubtRecorder(self.topology, ingest)
         self._automatic = AutomaticFailover(self.topology, self._request_promotion)
         self._watch = OutageWatch(self.topology, cluster, ingest)
         self._drainer = Drainer(self.topology, switcher, self._request_promotion)

@@ -9,22 +9,27 @@ from __future__ import annotations
 import logging
 import math
 import time
+from typing import Final
 
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, with_doubt, without_doubt
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.store.metadata import Changes, LastComparison, Metadata
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
 
+_IMPORT_TIMEOUT: Final = 2.0  # seconds
+
 
 class DoubtRecorder:
     """One thread calls `record_signs` in a loop. Any thread may call `record_comparison`."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: Topology, ingest: IngestManager) -> None:
         self._topology = topology
+        self._ingest = ingest
         self._signs_at: dict[str, float] = {}  # the `LastPoll.at` of the last recorded sign, by identity
 
     def record_signs(self, leader_term: LeaderTerm) -> None:
@@ -50,6 +55,13 @@ class DoubtRecorder:
             self._signs_at[identity] = seen.poll(endpoint).at
             if find_doubt(seen.metadata, identity) is not find_doubt(self._topology.metadata, identity):
                 logger.warning("%s %s", endpoint, doubt.describe(endpoint, seen.source))
+        if any(doubt is Doubt.IMPORT for _, doubt in signs.values()):
+            self._record_import(seen)
+
+    def _record_import(self, seen: Observation) -> None:
+        """Get an import into the log now. Until it is there, the rebuild that status advises refuses the source."""
+        if seen.unlogged_gtids() - seen.state.unlogged and not (seen.poll(seen.source).is_overdue or seen.is_stalled):
+            self._ingest.ask_source("untold", _IMPORT_TIMEOUT)
 
     def record_comparison(
         self, leader_term: LeaderTerm, identity: str, seconds: float, *, equal: bool, clears_mark: bool

@@ -175,7 +175,7 @@ class Observation:
             return None
         executed, upstream = status.gtids.executed, status.upstream
         is_copy = upstream is not None or self.was_source(endpoint, status.identity.key)
-        if is_copy and isinstance(executed, GtidSet) and self._unlogged_gtids() - executed:
+        if is_copy and isinstance(executed, GtidSet) and self.unlogged_gtids() - executed:
             return Doubt.IMPORT
         if self.metadata.lossy_boots.get(str(endpoint), status.boot) != status.boot and executed:
             return Doubt.CRASH
@@ -188,7 +188,7 @@ class Observation:
         # The usual repair skips the transaction. Errant transactions explain the error, and a rewind compares.
         return Doubt.DATA_ERROR if upstream.has_data_error and not self.errant_gtids(status) else None
 
-    def _unlogged_gtids(self) -> GtidSet:
+    def unlogged_gtids(self) -> GtidSet:
         """Return the GTIDs that a MySQL source has in no binlog. Its last poll shows them before the log does."""
         unlogged, source = self.state.unlogged, self.poll(self.source).status
         # Without semi-sync, the source may have purged transactions that are still on their way to the log.

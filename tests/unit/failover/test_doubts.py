@@ -54,7 +54,8 @@ FAILING = {"mode": "automatic", "reader": RECONNECTING, "outage": GONE}
 def after_polls(*statuses, metadata=KNOWN, source=None):
     """Return a leader that has seen the candidate in these states, and its recorder."""
     leader = Leader({DB1: source or source_status()}, metadata=metadata)
-    recorder = DoubtRecorder(leader)
+    leader.ingest.ask_source = lambda *_: leader.record(leader.term, Metadata.unlogged.to(str(IMPORTED)))
+    recorder = DoubtRecorder(leader, leader.ingest)
     for status in statuses:
         leader._monitor.polls[DB2] = LastPoll(status, at=time.monotonic())
         recorder.record_signs(leader.term)
@@ -88,6 +89,11 @@ def test_import_marks_only_a_candidate_that_was_seen_without_it(evidence):
     complete = replica_status(gtids=ServerGtids(gtids(10) | IMPORTED))
     assert find_doubt(after_polls(complete, **evidence)[0].metadata, CANDIDATE) is None
     assert find_doubt(after_polls(replica_status(), complete, **evidence)[0].metadata, CANDIDATE) is Doubt.IMPORT
+
+
+def test_import_enters_the_log_as_soon_as_a_candidate_is_marked_for_it():
+    leader, _ = after_polls(replica_status(), source=source_status(purged=IMPORTED))
+    assert leader.state.unlogged == IMPORTED
 
 
 def test_purged_binlogs_are_no_import():
