@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-import random
 import re
-import shlex
 from contextlib import closing
 
 import pymysql
 import pytest
-from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command, supervised, wait_unprotected_reason
-from support.killed_commands import Commands
+from support.failover.testbed import (
+    MARIADB,
+    MYSQL,
+    CommandRefused,
+    follow_advice,
+    log_of,
+    send_command,
+    supervised,
+    wait_unprotected_reason,
+)
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.managed import APPLICATION
@@ -19,18 +25,6 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE
 
 ON_BOTH = pytest.mark.parametrize("release", [pytest.param(MYSQL, marks=pytest.mark.long), MARIADB])
-
-
-def follow_advice(stage, text, code=0):
-    """Wait until status gives this reason, and run the first command that it names."""
-
-    def find():
-        return re.search(f"{text}[^`]*`kingbus ([^`]+)`", str(stage.view().get("protected")))
-
-    command = shlex.split(wait_until(find, 90, text, found=lambda: str(stage.view()))[1])
-    options = ["--defaults-file", "my.cnf", "--admin", f"127.0.0.1:{stage.cluster.running[0].admin_port}"]
-    answer = ["--yes"] if "--rebuild" in command else []
-    return Commands(stage.dba, random.Random(), kills=(0,)).run([*command, *options, *answer], text, exit_codes=(code,))
 
 
 def write_while_filtered(stage, candidate, table, row):
@@ -46,10 +40,6 @@ def write_while_filtered(stage, candidate, table, row):
     stage.other(candidate).sql(f"INSERT INTO {TABLE} VALUES ({row}, 1)")
     wait_caught_up(stage.other(candidate), candidate)
     candidate.sql("STOP REPLICA", change.format(""), "START REPLICA")
-
-
-def log_of(stage):
-    return send_command(stage.cluster.running[0], "GET", "/v1/serving")["log"]
 
 
 @ON_BOTH

@@ -8,7 +8,16 @@ from functools import partial
 
 import pytest
 from support.failover.faults import promote_with_retry
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, CommandRefused, FailoverEnv, channel
+from support.failover.testbed import (
+    MARIADB,
+    MYSQL,
+    MYSQL_8_0,
+    CommandRefused,
+    FailoverEnv,
+    channel,
+    follow_advice,
+    log_of,
+)
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.forwarder import Forwarder
@@ -221,10 +230,13 @@ def test_rejoin_fails_if_the_applier_stops(stage):
     try:
         with pytest.raises(CommandRefused, match=rf"{stage.name(candidate)} does not replicate: "):
             wait_until(lambda: stage.try_rejoin(candidate), 60, "an answer")
+        wait_until(lambda: "(a replication error)" in log_of(stage), 60, "the leader to record the error")
     finally:
         candidate.sql(*unlogged, f"DELETE FROM {TABLE} WHERE list = 2")
     wait_until(lambda: stage.try_rejoin(candidate), 60, "the server to rejoin")
     wait_caught_up(source, candidate)
+    follow_advice(stage, "may lack rows")
+    stage.wait_protected()
 
 
 @pytest.mark.long(but=MARIADB)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import re
+import shlex
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -336,6 +337,23 @@ def send_command(
 def wait_unprotected_reason(stage, text):
     """Wait until this text is among the reasons why the source is not protected."""
     wait_until(lambda: text in str(stage.view().get("protected")), 90, text, found=lambda: str(stage.view()))
+
+
+def follow_advice(stage, text, code=0):
+    """Wait until status gives this reason, and run the first command that it names."""
+
+    def find():
+        return re.search(f"{text}[^`]*`kingbus ([^`]+)`", str(stage.view().get("protected")))
+
+    command = shlex.split(wait_until(find, 90, text, found=lambda: str(stage.view()))[1])
+    options = ["--defaults-file", "my.cnf", "--admin", f"127.0.0.1:{stage.cluster.running[0].admin_port}"]
+    answer = ["--yes"] if "--rebuild" in command else []
+    return Commands(stage.dba, random.Random(), kills=(0,)).run([*command, *options, *answer], text, exit_codes=(code,))
+
+
+def log_of(stage):
+    """Return the state of the log, with its metadata, as text."""
+    return send_command(stage.cluster.running[0], "GET", "/v1/serving")["log"]
 
 
 def has_waiting_commit(source):
