@@ -26,8 +26,12 @@ class KnownReplicas:
         self._log = log
         self._connections = connections
         self.file = ReplicaHistory(path, connections, lambda: rpc.call_others(cluster, _RPC, None, _RPC_TIMEOUT))
-        self.required_indexes = RequiredIndexes(cluster, lambda: [report.index for report in connections.replicas()])
+        self.required_indexes = RequiredIndexes(cluster, self._connected_indexes)
         rpc.register(cluster, _RPC, lambda _: self.file.export())
+
+    def _connected_indexes(self) -> list[int]:
+        """Return the positions that status shows: a command that has read them there expects a purge to agree."""
+        return [max(report.index, report.current_index) for report in self._connections.replicas()]
 
     def fetch_disconnected(self) -> None:
         """Fetch the other nodes' lists of disconnected readers."""
