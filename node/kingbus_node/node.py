@@ -273,8 +273,8 @@ class Node:
         self._cleanup.callback(logins.stop)
         self._cleanup.callback(self._supervisor.stop)
         self._cleanup.callback(self._transfer_leadership)
+        self._cleanup.callback(self._ingest.stop, _INGEST_STOP_TIMEOUT)  # commits wait from here until the transfer
         self._cleanup.callback(retention.stop)
-        self._cleanup.callback(self._ingest.stop, _INGEST_STOP_TIMEOUT)
         self._cleanup.callback(failover.thread.stop)
         self._cleanup.callback(healer.thread.stop)
         self._cleanup.callback(errant_files.stop)
@@ -358,6 +358,7 @@ class Node:
             except ConsensusError as error:
                 logger.warning("cannot transfer leadership: %s", error)
         cluster.suspend("the node is being stopped")
+        self._ingest.await_hand_over()
 
     def _start_kube_services(self, topology: Topology) -> None:
         """In Kubernetes, start the threads that update the leader and source Services while this node leads."""

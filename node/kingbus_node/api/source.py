@@ -79,6 +79,7 @@ class Source:
     missing_transactions: MissingTransactions | None = None
     commits_wait_for: WaitsFor | None = None
     commit_stall_seconds: float | None = None
+    standby_session: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

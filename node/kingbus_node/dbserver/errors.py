@@ -24,6 +24,7 @@ class Cause(StrEnum):
 
     NO_SPACE = "no_space"  # on the leader, or on too many followers
     TRANSACTIONS_MISSING = "transactions_missing"  # the source has lost or purged them; the message gives no remedy
+    SESSIONS_BLOCKED = "sessions_blocked"  # a semi-sync source accepts connections, but does not answer them
 
 
 class ServerError(Exception):
@@ -36,6 +37,10 @@ class Disconnected(ServerError):
     def __init__(self, message: str = "", *, code: int | None = None) -> None:
         super().__init__(message)
         self.code = code
+
+
+class Unanswered(Disconnected):
+    """A timeout on an open connection. The server may hang, or a waiting commit may block this session."""
 
 
 class QueryError(ServerError):

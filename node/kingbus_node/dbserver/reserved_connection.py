@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import secrets
 
-from kingbus_node.dbserver.facts.variables import read_status, read_variable
+from kingbus_node.dbserver.facts.variables import read_status_like, read_variable
 from kingbus_node.dbserver.queries import Queries
 
 
@@ -20,7 +20,7 @@ def _poller_lock() -> str:
 
 
 def is_reserved_in_use(server: Queries) -> bool:
-    connected = read_status(server, ["threads_connected"]).get("threads_connected")
+    connected = read_status_like(server, "threads_connected").get("threads_connected")
     return int(connected or 0) > int(read_variable(server, "max_connections") or 0)
 
 

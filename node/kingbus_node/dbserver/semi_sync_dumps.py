@@ -15,7 +15,8 @@ from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
-from kingbus_node.dbserver.facts.sessions import read_binlog_readers
+from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_sessions
+from kingbus_node.dbserver.queries import Queries
 
 logger = logging.getLogger(__name__)
 
@@ -36,16 +37,25 @@ def mark_dump(connection: ServerConnection, group: str) -> str | None:
     return names[int(taken)] if taken else None
 
 
-def end_earlier_dumps(connection: ServerConnection, cluster_uuid: str) -> None:
-    """Kill the other sessions that hold one of this cluster's locks. Those of the same account need no privilege.
+def read_lock_holders(server: Queries, *groups: str) -> dict[int, str]:
+    """Return the sessions that hold a lock of these groups, by id, each with its lock."""
+    names = [name for group in groups if group for name in _lock_names(group)]
+    holders = server.query("SELECT " + ", ".join(f"IS_USED_LOCK({quote(name)})" for name in names))[0] if names else ()
+    return {int(holder): name for holder, name in zip(holders, names, strict=True) if holder}
 
-    The dump of a leader whose host has gone silent would pass for a foreign reader. MySQL only asks it to end, which it
-    does not notice while it is blocked in a write, and MariaDB sees another server_id.
+
+def end_earlier_dumps(connection: ServerConnection, cluster_uuid: str, current_lock: str) -> None:
+    """Kill this cluster's dumps except the one with `current_lock`. Those of the same account need no privilege.
+
+    The dump of a leader whose host has gone silent can last for hours. MySQL only asks it to end, which it does not
+    notice while it is blocked in a write, and MariaDB sees another server_id.
     """
-    holders = ", ".join(f"NULLIF(IS_USED_LOCK({quote(name)}), CONNECTION_ID())" for name in _lock_names(cluster_uuid))
-    for holder in filter(None, connection.query(f"SELECT {holders}")[0]):
+    holders = read_lock_holders(connection, cluster_uuid)
+    for holder in (reader.id for reader in read_binlog_readers(connection)):
+        if holders.get(holder) in (None, current_lock):
+            continue
         try:
-            connection.query(f"KILL {int(holder)}")
+            connection.query(f"KILL {holder}")
             logger.info("source %s: killed session %s, an earlier dump of this cluster", connection.endpoint, holder)
         except (QueryError, Refused) as error:  # usually it has just ended
             logger.debug("source %s: cannot kill the earlier dump %s: %s", connection.endpoint, holder, error)
@@ -77,13 +87,13 @@ def enough_other_replicas(connection: ServerConnection, cluster_uuid: str = "", 
 
 
 def _own_dumps(connection: ServerConnection, cluster_uuid: str, *, all_marked: bool) -> int:
-    """Return how many dumps may be those of Kingbus. A lock of `connection` itself has no dump yet."""
-    names = [*_lock_names(SHARED_LOCKS), *(_lock_names(cluster_uuid) if cluster_uuid else ())]
-    held = " + ".join(f"IFNULL(IS_USED_LOCK({quote(name)}) <> CONNECTION_ID(), 0)" for name in names)
-    marked = int(connection.required_value(f"SELECT {held}") or 0)
+    """Return how many dumps may be those of Kingbus. `connection` or a standby session may hold a lock without one."""
+    sessions = read_sessions(connection)
+    idle = {session.id for session in sessions if session.command in ("Sleep", "Query")}
+    marked = len(read_lock_holders(connection, SHARED_LOCKS, cluster_uuid).keys() - idle)
     if all_marked:
         return marked
-    return max(marked, sum(reader.user == connection.user for reader in read_binlog_readers(connection)))
+    return max(marked, sum(session.reads_binlog and session.user == connection.user for session in sessions))
 
 
 def _lock_names(group: str) -> list[str]:

@@ -26,7 +26,7 @@ from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.auth_plugins import UnknownKeyError
 from kingbus_node.dbserver.client.connection import brief_connection
-from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError
+from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError, Unanswered
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.same_server import read_key_like
 from kingbus_node.failover.faults import is_gone, probing_candidate
@@ -200,7 +200,7 @@ class OutageWatch:
         return "access is denied" if found in (Found.UNKNOWN_LOGIN, Found.REFUSAL) else found is Found.SOURCE
 
     def _look(self, endpoint: Address) -> Found:
-        """Log in as the reader would."""
+        """Log in as the reader would. If a waiting commit blocks that, a standby session still reaches the source."""
         state, settings, started = self._topology.state, self._topology.settings(), time.monotonic()
         try:
             with brief_connection(endpoint, settings, _LOGIN_TIMEOUT) as server:
@@ -210,6 +210,8 @@ class OutageWatch:
                 has_lost = has_history and lost_gtids(read_gtids(server), state.executed)
                 return Found.OTHER_SERVER if has_lost else Found.SOURCE
         except ServerError as error:
+            if isinstance(error, Unanswered) and self._ingest.standby.is_answered():
+                return Found.SOURCE
             return _classify(error, has_timed_out=time.monotonic() - started >= _LOGIN_TIMEOUT)
 
 

@@ -15,6 +15,7 @@ The rules:
    does not respond, and there is nothing to roll back.
 5. Errors are retried with backoff for as long as the term lasts. They never stop the node.
 6. A reloaded configuration restarts the reader only if it concerns the connection, and never during a source switch.
+7. A reader that directly follows another, in a new term or with new settings, starts on this node's standby session.
 """
 
 from __future__ import annotations
@@ -38,12 +39,13 @@ from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
-from kingbus_node.dbserver.client.connection import brief_connection
+from kingbus_node.dbserver.client.connection import ServerConnection, brief_connection
 from kingbus_node.dbserver.errors import Refused, ServerError
-from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas
+from kingbus_node.dbserver.semi_sync_dumps import end_earlier_dumps, enough_other_replicas
 from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
+from kingbus_node.ingest.standby_keeper import StandbyKeeper
 from kingbus_node.ingest.unlogged import UnloggedRecorder
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
@@ -65,7 +67,7 @@ from kingbus_node.source.settings import (
     reader_must_reconnect,
     seed,
 )
-from kingbus_node.source.status import SourceState, SourceStatus
+from kingbus_node.source.status import ActiveDump, SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.log import Log
@@ -79,6 +81,7 @@ _QUERY_TIMEOUT: Final = 3.0
 _FIRST_RETRY: Final = 0.1
 _MAX_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
+_RENEW_TIMEOUT: Final = 2.0
 REFUSAL_TIMEOUT: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
 FIRST_EVENT_TIMEOUT: Final = 15.0
@@ -136,6 +139,9 @@ class IngestManager:
         self._cluster = cluster
         self._monitor = CommitMonitor(self._source_to_monitor, self._poll_now, lambda: log.state.executed)
         self._marks = DumpMarks(lambda: cluster.members_without(MARKED_DUMPS))
+        self.standby = StandbyKeeper(live, log, lambda: cluster.is_voter)
+        self._takes_over = False  # the next reader directly follows another
+        self._tidied: ActiveDump | None = None  # the last dump whose predecessors were ended
         self.metadata = MetadataWriter(log)
         self._live = live
         self._log = log
@@ -165,11 +171,18 @@ class IngestManager:
     def start(self) -> None:
         self._thread.start()
         self._monitor.start()
+        self.standby.start()
 
     def stop(self, timeout: float = 30.0) -> None:
         """Stop replicating. Complete transactions that were already received are proposed first."""
         self._monitor.stop()
+        self.standby.stop()
         self._thread.stop(timeout)
+
+    def await_hand_over(self) -> None:
+        """After `stop`, give the next leader's dump a moment to replace this node's: see `source.hand_over`."""
+        if (reading := self._reading) is not None:
+            reading.reader.await_hand_over()
 
     def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
         """Set the current leader term, or None if this node is not the leader. This is a `TermListener`."""
@@ -305,7 +318,12 @@ class IngestManager:
         reading, is_leader, metadata = self._reading, self._thread.term is not None, self._log.state.metadata
         endpoint = first_endpoint(self._config, metadata)
         if reading is None:
-            return SourceStatus(SourceState.STOPPED, endpoint, commits=self._monitor.progress(endpoint))
+            return SourceStatus(
+                SourceState.STOPPED,
+                endpoint,
+                commits=self._monitor.progress(endpoint),
+                has_standby=self.standby.is_ready,
+            )
         status, totals = reading.poll.with_findings(reading.reader.status()), reading.before
         if not is_leader:
             status = replace(status, endpoint=endpoint)
@@ -318,6 +336,7 @@ class IngestManager:
             acks=totals.acks + status.acks,
             warnings=_current_warnings(status, metadata),
             commits=self._monitor.progress(status.endpoint),
+            has_standby=self.standby.is_ready,
         )
 
     def count_other_replicas(self) -> int:
@@ -359,6 +378,7 @@ class IngestManager:
 
     def _lead(self, leader_term: LeaderTerm) -> None:
         backoff = Backoff(_FIRST_RETRY, _MAX_RETRY)
+        self._takes_over = True
         while not self._thread.is_over(leader_term):
             started = time.monotonic()
             try:
@@ -388,6 +408,7 @@ class IngestManager:
             self._idle = metadata.settings.stopped or self._paused is leader_term
             self._applied = self._idle and not self._restart
             self._changed.notify_all()
+        takes_over, self._takes_over = self._takes_over, False
         if self._idle:
             reason = (
                 "resume it with `kingbus source start`"
@@ -414,6 +435,8 @@ class IngestManager:
             on_file=self._on_file,
             check_members=self._check_members,
             all_marked=self._marks.all_marked,
+            standby=self.standby,
+            takes_over=takes_over,
         )
         probe = SourceProbe(settings, reader.tracker, self._log)
         recorder = UnloggedRecorder(self._log, probe, propose)
@@ -422,12 +445,13 @@ class IngestManager:
         self._reading = _Reading(reader, leader_term, poll, totals)
         try:
             reader.start()
-            poll.start(reader, recorder.poll)
+            poll.start(reader, partial(self._after_poll, reader, recorder))
             with self._changed:
                 self._applied = not self._restart
                 self._changed.notify_all()
             self._probe = recorder, probe
             self._wait_while_current(leader_term, config, metadata)
+            self._takes_over = self._restarts_at_once(reader, leader_term) and self.standby.renew(_RENEW_TIMEOUT)
         finally:
             self._probe = None
             poll.stop()
@@ -436,6 +460,19 @@ class IngestManager:
         if switch is not None:  # the outcome of the switch is known once the reader's entries are committed
             self._await_commit(leader_term, leader_term.last_index)
         return self._restart
+
+    def _restarts_at_once(self, reader: SourceReader, leader_term: LeaderTerm) -> bool:
+        """Return whether a reader that acknowledges commits is about to be replaced by one with other settings."""
+        is_ending = self._thread.is_over(leader_term) or self._log.state.metadata.settings.stopped
+        return self._restart and not is_ending and self._paused is not leader_term and reader.status().semi_sync
+
+    def _after_poll(self, reader: SourceReader, recorder: UnloggedRecorder, connection: ServerConnection) -> None:
+        """End the earlier dumps, once for each new one, and look for imports. Before a dump, KILL could be blocked."""
+        dump, has_failover = reader.tracker.connection, self._config.source.failover.mode != "off"
+        if has_failover and dump is not None and dump is not self._tidied and dump.info.lock is not None:
+            end_earlier_dumps(connection, self._log.state.metadata.cluster_uuid, dump.info.lock)
+            self._tidied = dump
+        recorder.poll(connection)
 
     def _check_members(self) -> None:
         """Refuse to do without GTIDs while a member would then lead or serve wrongly."""
@@ -447,7 +484,7 @@ class IngestManager:
 
     def _stop_reader(self, reader: SourceReader, leader_term: LeaderTerm) -> None:
         """Stop the reader and wait for it. Its last proposals must not interleave with those of the next reader."""
-        while not reader.stop():
+        while not reader.stop(has_successor=self._takes_over or self._thread.is_over(leader_term)):
             logger.warning("still waiting for the source reader to stop: the log is not accepting its entries")
             if self._thread.is_over(leader_term):
                 return  # its proposals are rejected from now on

@@ -48,6 +48,7 @@ def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> So
         commits_wait_for=commits.stall,
         commit_stall_seconds=None if status.commits is None else commits.seconds if commits.stall else 0.0,
         warnings=row_logging_warnings(stored_variables(state.metadata)) + status.group_warnings,
+        standby_session=status.has_standby,
         doubt=status.doubt if is_leader else None,
         other_acknowledgers=others,
         acknowledgers_missing=status.acknowledgers_missing if others and is_leader else 0,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
@@ -19,7 +20,7 @@ from kingbus_node.dbserver.facts.binlog_files import read_binlog_engine, read_gt
 from kingbus_node.dbserver.facts.channels import read_running_sources
 from kingbus_node.dbserver.facts.group import Group, GroupKind, read_group
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
-from kingbus_node.dbserver.facts.identity import ServerIdentity, member_of
+from kingbus_node.dbserver.facts.identity import STRIDE, ServerIdentity, member_of
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.galera import drift_warning, gtid_problem
 from kingbus_node.dbserver.negotiation import (
@@ -35,6 +36,9 @@ OWN_REPLICA: Final = (
     "is a replica of this cluster, so it has no new transactions. To make it the source, first run STOP REPLICA; "
     "RESET REPLICA ALL on it"
 )
+_STRIDES: Final = 4_000
+_IDS: Final = 1 << 32
+"""The number of possible server_ids. With id 0, a dump stops at the binlog's end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +50,15 @@ class ReplicaIdentity:
     host: str = ""
     port: int = 0
 
+    def for_dump(self, dialect: Dialect) -> ReplicaIdentity:
+        """Return the identity to present on one connection.
+        MariaDB first ends any dump with the same server_id, and blocks logins until it has ended. A hung leader or a
+        half-open connection could block them for a long time, so each MariaDB connection uses a new server_id.
+        """
+        if dialect.has_server_uuid:
+            return self
+        return replace(self, server_id=(self.server_id + STRIDE * random.randrange(1, _STRIDES)) % _IDS or STRIDE)
+
 
 @dataclass(frozen=True, slots=True)
 class SourceInfo:
@@ -54,7 +67,7 @@ class SourceInfo:
     `gtids`: on MariaDB, `purged` and `first` are set only if `with_purged` has found them.
     `checksum`: the current binlog_checksum; older files may differ.
     `semi_sync`: negotiated, so events carry its prefix. `semi_sync_dormant`: negotiated, but disabled on the source.
-    `is_marked`: the connection holds a lock that identifies it as a dump of Kingbus (`dbserver.semi_sync_dumps`).
+    `lock`: the named lock, if any, that marks the connection as a dump of Kingbus (`dbserver.semi_sync_dumps`).
     `clock_offset`: the source's time minus the local monotonic clock, which is immune to local clock changes.
     `strict`: gtid_strict_mode.
     `row_metadata`: binlog_row_metadata, which clients of Kingbus query; '' if the server has no such variable.
@@ -80,7 +93,7 @@ class SourceInfo:
     warnings: tuple[str, ...] = ()
     login_warnings: tuple[str, ...] = ()
     semi_sync_dormant: bool = False
-    is_marked: bool = False
+    lock: str | None = None
     gtid_mode: str = GTIDS_ON
     group: Group | None = None
     has_left_group: bool = False
@@ -88,6 +101,10 @@ class SourceInfo:
     @property
     def flavor(self) -> Flavor:
         return self.dialect.flavor
+
+    @property
+    def is_marked(self) -> bool:
+        return self.lock is not None
 
     @property
     def identity(self) -> str:

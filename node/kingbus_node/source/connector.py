@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import itertools
 import logging
-import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, nullcontext
-from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.client.connection import CONNECT_TIMEOUT, QUERY_TIMEOUT, ServerConnection
+from kingbus_node.dbserver.errors import QueryError, Refused, ServerError, Unanswered
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_end, read_gtid_position
-from kingbus_node.dbserver.facts.identity import STRIDE, read_identity
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.reserved_connection import shuts_out_poller
 from kingbus_node.source.anonymous import has_anonymous_after
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, refusing_bad_replies
@@ -33,6 +31,7 @@ from kingbus_node.source.other_replicas import settle_semi_sync
 from kingbus_node.source.refusals import ANONYMOUS_WHILE_ON
 from kingbus_node.source.resume import DumpPlan, make_plan, plan_by_position
 from kingbus_node.source.settings import Switch
+from kingbus_node.source.standby_session import StandbySession
 from kingbus_node.source.variables import list_globals, read_source_variables
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
@@ -40,16 +39,25 @@ from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
 
-_STRIDES: Final = 4_000
-_IDS: Final = 1 << 32
-"""The number of possible server_ids. With id 0, a dump stops at the binlog's end."""
 _TRIES_FOR_WANTED: Final = 16
 _TURNS_FOR_POLLER: Final = 15
 _TURN: Final = 0.3  # seconds
+_PATIENCE: Final = 3.0
+"""Seconds to wait for a new login or for the standby session, while the other one is still to be tried."""
+
+_GtidPositions = Mapping[tuple[str, int], MariadbState | None]
+
+
+class Standby(Protocol):
+    """The part of `ingest.standby_keeper.StandbyKeeper`, in a higher layer, that a reader needs."""
+
+    def peek(self, settings: SourceSettings) -> StandbySession | None: ...
+
+    def take(self, settings: SourceSettings) -> StandbySession | None: ...
 
 
 class Connector:
-    """Opens one reader's dumps. `switch`: the source switch that `settings` come from, if the log has others."""
+    """Opens one reader's dumps. For the arguments, see `SourceReader`."""
 
     def __init__(
         self,
@@ -59,7 +67,13 @@ class Connector:
         switch: Switch | None,
         check_members: Callable[[], None],
         all_marked: Callable[[Metadata], bool],
+        standby: Standby | None,
+        *,
+        takes_over: bool,
     ) -> None:
+        self._standby = standby
+        self._takes_over = takes_over
+        self._has_timed_out = False
         self.by_position = False
         """Whether the last dump was planned without GTIDs."""
         self._check_members = check_members
@@ -78,41 +92,84 @@ class Connector:
         """Try several connections to reach this server, before taking any that the address leads to. Thread-safe."""
         self._wanted = itertools.repeat(identity, _TRIES_FOR_WANTED)
 
+    @property
+    def has_standby(self) -> bool:
+        return self._peek_standby() is not None
+
+    def standby_endpoint(self) -> Address | None:
+        """Return the endpoint of the standby session, if the next dump is to start on that."""
+        session = self._peek_standby() if self._takes_over else None
+        return None if session is None else session.connection.endpoint
+
     def open(self, endpoint: Address) -> OpenedDump:
-        """Request a dump. The log must have no open transaction and no uncommitted entry. Raises ServerError."""
-        context, settings, log, interrupter = self._context, self._settings, self._log, self._context.interrupter
-        with closing(self._log_in(endpoint)) as connection:
+        """Request a dump. The log must have no open transaction and no uncommitted entry. Raises ServerError.
+
+        A reader that takes over starts on the standby session. Once a dump has ended, something may have changed, so
+        the next one logs in anew. It uses the standby session only if waiting commits seem to block that login.
+        """
+        takes_over, self._takes_over = self._takes_over, False
+        if takes_over and (opened := self._open_on_standby(endpoint)):
+            return opened
+        timeout = _PATIENCE if self.has_standby and not self._has_timed_out else CONNECT_TIMEOUT
+        self._has_timed_out = False
+        try:
+            return self._open_anew(endpoint, timeout)
+        except Unanswered:
+            self._has_timed_out = True  # the source may just be slow
+            if opened := self._open_on_standby(endpoint):
+                return opened
+            raise
+
+    def _peek_standby(self) -> StandbySession | None:
+        return None if self._standby is None or self._pending_switch() else self._standby.peek(self._settings)
+
+    def _pending_switch(self) -> Switch | None:
+        return None if self._switch is None or self._switch.is_committed(self._log.state.metadata) else self._switch
+
+    def _open_on_standby(self, endpoint: Address) -> OpenedDump | None:
+        """Return None unless this succeeds: a new login then tells what is wrong.
+
+        The source's variables and its other semi-sync replicas are left to the poll, which follows at once.
+        """
+        session = self._peek_standby()
+        if self._standby is None or session is None or session.connection.endpoint != endpoint:
+            return None
+        if (session := self._standby.take(self._settings)) is None:
+            return None
+        connection, context = session.connection, self._context
+        try:
+            with closing(session):
+                connection.track(context.interrupter)
+                for each in session.connections:
+                    each.set_timeout(_PATIENCE)
+                info = session.activate(self._log)
+                info, plan = self._check_history(connection, info, session.replica, session.gtid_positions)
+                changes = metadata_changes(self._log.state, info, plan, None)
+                changes |= self._log.state.metadata.difference(Metadata.other_acknowledgers.to(0))
+                link = connection.start_dump(plan.command, context.wakeup, plan.connect_state)
+        except ServerError as error:
+            logger.info("source %s: cannot use the standby session: %s", endpoint, error)
+            return None
+        logger.info("source %s: continuing on the standby session", endpoint)
+        return OpenedDump(link, info, plan, changes)
+
+    def _open_anew(self, endpoint: Address, timeout: float) -> OpenedDump:
+        context, settings, log = self._context, self._settings, self._log
+        with closing(self._log_in(endpoint, timeout)) as connection:
             if (wanted := next(self._wanted, None)) and wanted != read_identity(connection).key:
                 raise OtherServer(f"{endpoint} did not lead to {wanted}")
             self._wanted = iter(())
-            replica = self._replica_identity(connection.dialect)
+            replica = self._replica.for_dump(connection.dialect)
             info = check_and_register(connection, settings, replica, context.heartbeat, log.state.flavor)
-            switch = None if self._switch is None or self._switch.is_committed(log.state.metadata) else self._switch
-            same = source_identity(log.state) == info.identity and switch is None
-            refuse_unequal_gtids(endpoint, info, log.state.metadata.source)
-            if switch is None:
-                avoid_former_member(info, log.state.metadata.source, has_other_endpoints=len(settings.endpoints) > 1)
-            extra = ExtraDumps(endpoint, settings, interrupter)
-            if not same:
-                info = with_purged(connection, info, extra)
-            context.status.record_source(info)
-            with self._allowance.granted_to(info) if switch is None else nullcontext():
-                plan = self._plan(connection, info, replica.server_id, switch)
-            if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
-                info = with_purged(connection, info, extra)
-            if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
-                # A dump by GTID alone would not notice if the same GTID is another transaction there.
-                if info.group is not None and info.group.galera is not None:
-                    refuse_drifted_member(log, info, extra)
-                else:
-                    refuse_reused_gtid(log, plan.last_file.format, info, extra)
-            variables = self._new_variables(connection, info, same=same)
+            info, plan = self._check_history(connection, info, replica, {})
+            connection.set_timeout(timeout)
+            variables = self._new_variables(connection, info)
             state = log.state
             with refusing_bad_replies(connection):
                 info, changes = settle_semi_sync(
                     connection, info, settings, state.metadata, all_marked=self._all_marked(state.metadata)
                 )
-            changes |= metadata_changes(state, info, plan, switch)
+            changes |= metadata_changes(state, info, plan, self._pending_switch())
             if variables is not None and (
                 Metadata.source.name in changes or variables != stored_variables(state.metadata)
             ):
@@ -120,10 +177,43 @@ class Connector:
             link = connection.start_dump(plan.command, context.wakeup, plan.connect_state)
             return OpenedDump(link, info, plan, changes)
 
-    def _log_in(self, endpoint: Address) -> ServerConnection:
+    def _is_same(self, info: SourceInfo) -> bool:
+        return source_identity(self._log.state) == info.identity and self._pending_switch() is None
+
+    def _check_history(
+        self, connection: ServerConnection, info: SourceInfo, replica: ReplicaIdentity, known: _GtidPositions
+    ) -> tuple[SourceInfo, DumpPlan]:
+        """Plan the dump, or refuse a source that does not continue the log."""
+        settings, log, switch, same = self._settings, self._log, self._pending_switch(), self._is_same(info)
+        connection.set_timeout(QUERY_TIMEOUT)
+        refuse_unequal_gtids(connection.endpoint, info, log.state.metadata.source)
+        if switch is None:
+            avoid_former_member(info, log.state.metadata.source, has_other_endpoints=len(settings.endpoints) > 1)
+        extra = ExtraDumps(connection.endpoint, settings, self._context.interrupter)
+        if not same:
+            info = with_purged(connection, info, extra)
+        self._context.status.record_source(info)
+        with self._allowance.granted_to(info) if switch is None else nullcontext():
+            plan = self._plan(connection, info, replica.server_id, known)
+        if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
+            info = with_purged(connection, info, extra)
+        if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
+            # A dump by GTID alone would not notice if the same GTID is another transaction there.
+            if info.group is not None and info.group.galera is not None:
+                refuse_drifted_member(log, info, extra)
+            else:
+                refuse_reused_gtid(log, plan.last_file.format, info, extra)
+        return info, plan
+
+    def _log_in(self, endpoint: Address, timeout: float) -> ServerConnection:
         """Connect. On a full source, give the poller a few seconds to get in first: see `reserved_connection`."""
         settings, interrupter = self._settings, self._context.interrupter
-        connect = partial(ServerConnection.open, endpoint, settings, interrupter.wakeup, interrupter.track)
+
+        def connect() -> ServerConnection:
+            connection = ServerConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track, timeout)
+            connection.set_timeout(timeout)
+            return connection
+
         for _ in range(0 if settings.failover.mode == "off" else _TURNS_FOR_POLLER):
             with ExitStack() as stack:
                 connection = stack.enter_context(closing(connect()))
@@ -134,14 +224,17 @@ class Connector:
                 break
         return connect()
 
-    def _plan(self, connection: ServerConnection, info: SourceInfo, server_id: int, switch: Switch | None) -> DumpPlan:
+    def _plan(self, connection: ServerConnection, info: SourceInfo, server_id: int, known: _GtidPositions) -> DumpPlan:
         """Plan the dump by GTID if that cannot miss a transaction, and else by position."""
-        log, state, start = self._log, self._log.state, self._settings.start
+
+        def position(file: str, offset: int) -> MariadbState | None:
+            return known[file, offset] if (file, offset) in known else read_gtid_position(connection, file, offset)
+
+        log, state, start, switch = self._log, self._log.state, self._settings.start, self._pending_switch()
         file_is_gone = self._purged_file == (info.identity, state.file_id)
         reset_log = switch is not None and switch.reset_log
         self.by_position = info.gtid_mode != GTIDS_ON or (state.metadata.by_position and not reset_log)
         if not self.by_position:
-            position = partial(read_gtid_position, connection)
             plan = make_plan(
                 log, info, server_id, start, file_is_gone=file_is_gone, gtid_position=position, switch=switch
             )
@@ -167,10 +260,10 @@ class Connector:
         info = self._context.status.info
         self._purged_file = None if info is None else (info.identity, self._log.state.file_id)
 
-    def _new_variables(self, connection: ServerConnection, info: SourceInfo, *, same: bool) -> SourceVariables | None:
+    def _new_variables(self, connection: ServerConnection, info: SourceInfo) -> SourceVariables | None:
         """Read the variables of a new or changed source, so that the log has them before that source's first event."""
         state = self._log.state
-        if same and state.metadata.source == source_metadata(info, state):
+        if self._is_same(info) and state.metadata.source == source_metadata(info, state):
             return None
         # Replication must not depend on them: if reading them breaks this connection, the next one does without.
         self._skip_variables = not self._skip_variables
@@ -183,16 +276,6 @@ class Connector:
             logger.warning("source %s: cannot read its variables: %s", connection.endpoint, error)
         self._skip_variables = False
         return variables
-
-    def _replica_identity(self, dialect: Dialect) -> ReplicaIdentity:
-        """Return the replica identity to present to the source.
-        MariaDB first ends any dump with the same server_id, and blocks logins until it has ended. A hung leader or a
-        half-open connection could block them for a long time, so each MariaDB connection uses a new server_id.
-        """
-        if dialect.has_server_uuid:
-            return self._replica
-        server_id = self._replica.server_id + STRIDE * random.randrange(1, _STRIDES)
-        return replace(self._replica, server_id=server_id % _IDS or STRIDE)
 
 
 def _binlog_end(connection: ServerConnection) -> FilePosition:

@@ -16,7 +16,6 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.semi_sync_dumps import (
     SHARED_LOCKS,
-    end_earlier_dumps,
     enough_other_replicas,
     mark_dump,
     withdraw_semi_sync,
@@ -37,6 +36,11 @@ def may_stop_acknowledging(settings: SourceSettings) -> bool:
     return settings.semi_sync and settings.acknowledge == "auto" and settings.failover.mode == "off"
 
 
+def lock_group(settings: SourceSettings, cluster_uuid: str) -> str:
+    """Return the group of the locks that mark this cluster's dumps."""
+    return SHARED_LOCKS if may_stop_acknowledging(settings) else cluster_uuid
+
+
 def settle_semi_sync(
     connection: ServerConnection, info: SourceInfo, settings: SourceSettings, metadata: Metadata, *, all_marked: bool
 ) -> tuple[SourceInfo, Changes]:
@@ -46,15 +50,12 @@ def settle_semi_sync(
     is_optional = may_stop_acknowledging(settings)
     others = metadata.other_acknowledgers if is_optional or not settings.semi_sync else 0
     if info.semi_sync and not info.clusters:  # a Kingbus cluster waits for nobody
-        lock = mark_dump(connection, SHARED_LOCKS if is_optional else metadata.cluster_uuid)
-        info = replace(info, is_marked=lock is not None)
-        if info.is_marked and settings.failover.mode != "off":
-            end_earlier_dumps(connection, metadata.cluster_uuid)
+        info = replace(info, lock=mark_dump(connection, lock_group(settings, metadata.cluster_uuid)))
         if is_optional and not others and not info.semi_sync_dormant:
             others = enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked and info.is_marked)
         if others:
-            withdraw_semi_sync(connection, lock)
-            info = replace(info, semi_sync=False, is_marked=False)
+            withdraw_semi_sync(connection, info.lock)
+            info = replace(info, semi_sync=False, lock=None)
             log_not_acknowledging(connection.endpoint, others)
     return info, metadata.difference(Metadata.other_acknowledgers.to(others))
 

@@ -11,19 +11,21 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from contextlib import closing
+from concurrent.futures import Future, wait
+from functools import partial
 from typing import Final
 
 from kingbus_node.api.source import MissingTransactions
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, ServerError, Stopped, StreamError
+from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, ServerError, Stopped, StreamError, Unanswered
 from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
 from kingbus_node.source.batch import TARGET
 from kingbus_node.source.checks import ReplicaIdentity
-from kingbus_node.source.connector import Connector
-from kingbus_node.source.dump import DumpContext, IngestDump
+from kingbus_node.source.connector import Connector, Standby
+from kingbus_node.source.dump import DumpContext, IngestDump, OpenedDump
 from kingbus_node.source.errors import Diverged, OtherServer, PositionGone, UnexpectedFile
 from kingbus_node.source.extra_dump import ExtraDumps
+from kingbus_node.source.hand_over import MAX_HAND_OVER, hand_over
 from kingbus_node.source.live import Lender
 from kingbus_node.source.missing import MissingFinder
 from kingbus_node.source.proposal_queue import Proposer
@@ -36,6 +38,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
+from kingbus_node.util.threads import in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -68,6 +71,8 @@ class SourceReader:
         on_ack: Callable[[float], None] = lambda _seconds: None,
         on_file: Callable[[], None] = lambda: None,
         all_marked: Callable[[Metadata], bool] = lambda _metadata: False,
+        standby: Standby | None = None,
+        takes_over: bool = False,
     ) -> None:
         """Create the reader. Nothing runs before `start`, which may be called once.
 
@@ -79,6 +84,8 @@ class SourceReader:
         on_ack: called after each acknowledgement with the seconds since the source's commit.
         on_file: called in the thread whenever a dump starts, or reaches another file.
         all_marked: returns whether every dump of this cluster on the source is marked (`other_replicas`).
+        standby: keeps a session on which a dump can start without a login.
+        takes_over: another reader, on any node, has just stopped. The first dump then starts on that session.
         on_end: called in the thread when it ends, after `stop` or when nothing more can be proposed.
 
         The owner must pass only commits of this reader's own leader term to `committed`. Another leader may have
@@ -90,11 +97,16 @@ class SourceReader:
         self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file)
         self._context = DumpContext(log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack)
         self._stopped = self._context.interrupter.stopped
-        self._connector = Connector(self._context, settings, replica, switch, check_members, all_marked)
+        self._connector = Connector(
+            self._context, settings, replica, switch, check_members, all_marked, standby, takes_over=takes_over
+        )
         self._missing = MissingFinder(log)
         self._thread = threading.Thread(target=self._run, name="source-reader", daemon=True)
         self._rechecked = ""  # the file of the last `UnexpectedFile`
         self._is_reconnecting = False  # `reconnect` has ended the connection, so its endpoint has not failed
+        self._has_successor = False
+        self._can_hand_over = False  # a dump is running whose source needs `hand_over`
+        self._hand_over: Future[None] | None = None
         self._corrupt = False  # the last connection ended on corrupt data
         self._wasted_attempts = 0  # consecutive failed attempts that left part of a large transaction in the log
 
@@ -104,13 +116,24 @@ class SourceReader:
         self.tracker.set_state(SourceState.CONNECTING)
         self._thread.start()
 
-    def stop(self, timeout: float = 30.0) -> bool:
-        """Propose the complete transactions received, and end the thread. Return False if it outlasts `timeout`."""
-        self._context.interrupter.stop()
+    def stop(self, timeout: float = 30.0, *, has_successor: bool = False) -> bool:
+        """Propose the complete transactions received, and end the thread. Return False if it outlasts `timeout`.
+        `has_successor`: another reader is about to start, and the connection stays open until it has (`hand_over`).
+        """
+        self._has_successor = has_successor
+        self._stopped.set()
+        if not (has_successor and self._can_hand_over):
+            self._context.interrupter.stop()
+        self._context.wakeup.set()
         self._context.returned.set()
         if self._thread.is_alive():
             self._thread.join(timeout)
         return not self._thread.is_alive()
+
+    def await_hand_over(self) -> None:
+        """After `stop`, wait until the connection is closed."""
+        if self._hand_over is not None:
+            wait([self._hand_over], MAX_HAND_OVER)
 
     def reconnect(self, to: str | None = None) -> None:
         """End the current connection. The next one checks again that the source continues the log.
@@ -148,6 +171,8 @@ class SourceReader:
         """Try the endpoints in turn until the reader is stopped. After a useful connection, start with the first."""
         endpoints, retry, status = self._settings.endpoints, self._settings.retry, self.tracker
         backoff, index = Backoff(retry.initial, retry.max), self._first
+        if (ready := self._connector.standby_endpoint()) is not None:
+            index = endpoints.index(ready)
         while not self._stopped.is_set():
             status.endpoint = endpoints[index]
             started, connections, transactions = time.monotonic(), status.connections, status.counters.transactions
@@ -169,9 +194,7 @@ class SourceReader:
         try:
             self._context.consensus.check_free_space()
             self._commit_pending()
-            opened = self._connector.open(endpoint)
-            with closing(opened.link):
-                IngestDump(self._context, opened, self._rechecked).run()
+            self._read(self._connector.open(endpoint))
         except PositionGone as error:
             logger.info("%s; resuming by GTID if the transactions have them", error)
             self._connector.record_purged_file()
@@ -203,7 +226,7 @@ class SourceReader:
                 self.tracker.set_state(SourceState.CONNECTING)
                 self._stopped.wait(self._settings.retry.initial)
                 return True
-            self._fail(SourceState.CONNECTING, error)
+            self._fail(SourceState.CONNECTING, error, cause=self._cause_of(error))
         except ConsensusError:
             raise
         except Exception as error:
@@ -212,6 +235,29 @@ class SourceReader:
         finally:
             self._context.interrupter.close()
         return False
+
+    def _read(self, opened: OpenedDump) -> None:
+        """Read a dump until an exception ends it. Then close its connection, or hand over to the next reader."""
+        info = opened.info
+        self._can_hand_over = info.semi_sync and not (info.dialect.is_mariadb or info.clusters)
+        try:
+            IngestDump(self._context, opened, self._rechecked).run()
+        except (NotLeaderError, Stopped) as end:
+            has_successor = self._has_successor or isinstance(end, NotLeaderError)
+            if self._can_hand_over and has_successor and self.status().semi_sync:
+                self._context.interrupter.close()
+                self._hand_over = in_thread("hand-over", partial(hand_over, opened.link))
+            raise
+        finally:
+            self._can_hand_over = False
+            if self._hand_over is None:
+                opened.link.close()
+
+    def _cause_of(self, error: Exception) -> Cause | None:
+        has_semi_sync = self._settings.failover.mode != "off" or self._context.log.state.metadata.semi_sync
+        # A standby session that is left has got no answer either, so the whole server hangs.
+        may_be_blocked = isinstance(error, Unanswered) and not self._connector.has_standby
+        return Cause.SESSIONS_BLOCKED if has_semi_sync and may_be_blocked else None
 
     def _fail(
         self,

@@ -33,15 +33,7 @@ def draw(seed: int, release: str) -> Draw:
 
 
 def known_fault(drawn: Draw) -> str:
-    """Return the known fault of Kingbus for which a combination is left out, or ''.
-
-    A leader must log in to the source before it can acknowledge commits, and waiting commits can block that login.
-    """
-    if FAULTS[drawn.fault].changes_leader:
-        if {"accounts", "password-rotation"} & {*drawn.work}:
-            return "an account change while the leader changes"
-        if "thread-pool" in drawn.settings:
-            return "a thread pool while the leader changes"
-    if "accounts" in drawn.work and drawn.fault in ("cut-off", "frozen"):
-        return "an account change while the leader loses its sessions"
+    """Return the documented limit of Kingbus for which a combination is left out, or ''."""
+    if "accounts" in drawn.work and drawn.fault == "cut-off":
+        return "an account change while all sessions of the cluster are reset"
     return ""

@@ -24,7 +24,6 @@ class Source(Enum):
 class Fault(NamedTuple):
     inject: Callable[[Scene], AbstractContextManager[None]]
     source: Source
-    changes_leader: bool = False
     weight: int = 1
 
 
@@ -108,8 +107,8 @@ FAULTS: Mapping[str, Fault] = {
     "none": Fault(_none, Source.HEALTHY),
     "candidate-killed": Fault(_candidate_killed, Source.HEALTHY),
     "follower-killed": Fault(_follower_killed, Source.HEALTHY),
-    "leader-killed": Fault(_leader_killed, Source.HEALTHY, changes_leader=True),
-    "leader-restarted": Fault(_leader_restarted, Source.HEALTHY, changes_leader=True),
+    "leader-killed": Fault(_leader_killed, Source.HEALTHY),
+    "leader-restarted": Fault(_leader_restarted, Source.HEALTHY),
     "switchover": Fault(_switchover, Source.MAY_MOVE, weight=4),
     "drained-and-restarted": Fault(_drained_and_restarted, Source.MAY_MOVE),
     "killed-and-back": Fault(_killed_and_back, Source.MAY_MOVE),
@@ -117,5 +116,5 @@ FAULTS: Mapping[str, Fault] = {
     "frozen": Fault(_outage("frozen"), Source.LOST),
     "killed": Fault(_outage("killed"), Source.LOST),
     "killed-while-connected": Fault(_outage("killed-while-connected"), Source.LOST),
-    "killed-with-the-leader": Fault(_outage("killed-with-the-leader"), Source.LOST, changes_leader=True),
+    "killed-with-the-leader": Fault(_outage("killed-with-the-leader"), Source.LOST),
 }

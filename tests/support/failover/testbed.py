@@ -334,6 +334,12 @@ def send_command(
     return found
 
 
+def wait_standby_sessions(cluster):
+    """Wait until every running node is logged in to the source, ready to take over."""
+    for node in cluster.running:
+        wait_until(lambda node=node: node.local_status().source.standby_session, 90, "a standby session", interval=0.1)
+
+
 def wait_unprotected_reason(stage, text):
     """Wait until this text is among the reasons why the source is not protected."""
     wait_until(lambda: text in str(stage.view().get("protected")), 90, text, found=lambda: str(stage.view()))

@@ -43,6 +43,7 @@ class MemoryCluster(MemoryLog):
     def __init__(self) -> None:
         super().__init__()
         self.cluster_id = "a-cluster"
+        self.is_voter = True
         self.members_without = lambda _feature: []
         self.current: FakeLeaderTerm | None = None
         self.listeners: list[TermListener] = []
@@ -233,7 +234,9 @@ def test_deposed_leader_sends_no_ack_even_if_its_index_commits(setup: Setup) -> 
     setup.cluster.lose()
     setup.cluster.release()
     wait_until(lambda: not is_reading(setup), 60, "the reader to end", interval=0.002)
-    assert len(setup.source.acks) == acks
+    # It stays connected for the next leader's sake, and sends only what acknowledges no position.
+    wait_until(lambda: len(setup.source.acks) > acks + 1, 60, "the hand-over", interval=0.002)
+    assert set(setup.source.acks[acks:]) == {b"\xef" + bytes(8)}
 
 
 def test_entries_lost_with_leadership_are_read_again(setup: Setup) -> None:
@@ -411,9 +414,9 @@ def test_second_reader_starts_only_after_first_has_exited(setup: Setup, monkeypa
     stop = SourceReader.stop
     stops: list[SourceReader] = []
 
-    def stop_quickly(reader: SourceReader, timeout: float = 0.05) -> bool:
+    def stop_quickly(reader: SourceReader, timeout: float = 0.05, **options) -> bool:
         stops.append(reader)
-        return stop(reader, timeout)
+        return stop(reader, timeout, **options)
 
     monkeypatch.setattr(SourceReader, "stop", stop_quickly)
     setup.cluster.lead(1)

@@ -17,11 +17,7 @@ def test_every_pair_of_draws_runs_except_known_faults():
     missing = {*product(settings, WORK), *product([*settings, *WORK], FAULTS)}
     for drawn in itertools.filterfalse(known_fault, (draw(seed, MARIADB) for seed in range(2000))):
         missing -= {*itertools.combinations([*drawn.settings, *drawn.work, drawn.fault], 2)}
-    leader_changes = [name for name in FAULTS if "leader" in name]
-    assert missing == {
-        *product(["accounts", "password-rotation", "thread-pool"], leader_changes),
-        *product(["accounts"], ["cut-off", "frozen"]),
-    }
+    assert missing == {("accounts", "cut-off")}
 
 
 def test_only_complete_advice_that_loses_nothing_is_followed():

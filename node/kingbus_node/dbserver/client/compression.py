@@ -71,6 +71,11 @@ class CompressedStream:
         self._compression.sequence = 0
         return b"".join(self._compression.deflate((data,)))
 
+    @staticmethod
+    def uncompressed_command(data: bytes) -> bytes:
+        """Like `command`, but in one frame that holds the packets as they are."""
+        return len(data).to_bytes(3, "little") + bytes(4) + data
+
     def _inflate(self, data: bytes = b"") -> bytes:
         try:
             return self._compression.inflate(data)

@@ -38,7 +38,15 @@ from kingbus_node.dbserver.client.compression import FLAGS, LEVEL, CompressedStr
 from kingbus_node.dbserver.client.link import DumpSocket
 from kingbus_node.dbserver.client.raw_result import RawResult
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Refused, ServerError, Stopped
+from kingbus_node.dbserver.errors import (
+    Disconnected,
+    LoginRefused,
+    QueryError,
+    Refused,
+    ServerError,
+    Stopped,
+    Unanswered,
+)
 from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.util import pem, text_files
 from kingbus_node.util.addresses import Address, PinnedAddress
@@ -67,6 +75,9 @@ _HANDSHAKE_HEAD: Final = struct.Struct("<IIB")
 """The capabilities, packet size and collation id that start the handshake response and the TLS request."""
 _TLS_REQUEST: Final = 32
 """Length of the TLS request, which is a prefix of the longer handshake response."""
+
+_RESERVED_LENGTH: Final = 1024
+"""The length to which the command after `ServerConnection.reserve_thread` is padded."""
 
 OnConnect = Callable[[socket.socket], None]
 
@@ -169,6 +180,7 @@ class _Client(Connection):
     ) -> None:
         self._login = login
         self._handshake_sent = False
+        self.has_begun_command = self.awaits_pong = False
         self.settings, tls = settings, settings.tls
         context = tls_context(tls)
         self.stream: CompressedStream | None = None
@@ -272,8 +284,46 @@ class _Client(Connection):
         super().write_packet(payload)
 
     def _write_bytes(self, data: bytes) -> None:
-        super()._write_bytes(data if self.stream is None else self.stream.command(data))  # type: ignore[misc]
+        super()._write_bytes(self.encode(data))  # type: ignore[misc]
         self.reset_reply_limits()
+
+    def encode(self, packet: bytes) -> bytes:
+        """Return the bytes to send for a packet: compressed, and without what `begin_command` has sent."""
+        if self.has_begun_command:
+            self.has_begun_command = False
+            return self._fixed_length(packet[4:])[1:]
+        return packet if self.stream is None else self.stream.command(packet)
+
+    def _fixed_length(self, command: bytes) -> bytes:
+        packet = _padded(command)
+        return packet if self.stream is None else self.stream.uncompressed_command(packet)
+
+    def begin_command(self) -> None:
+        """Send the first byte of the next command. It is part of the length, so that command gets a fixed one."""
+        super()._write_bytes(self._fixed_length(b"\0")[:1])  # type: ignore[misc]
+        self.has_begun_command = True
+
+    @property
+    def open_socket(self) -> socket.socket | None:
+        return self._sock
+
+    def is_readable(self, timeout: float) -> bool:
+        """Return whether data or the end of the connection arrives within `timeout` seconds."""
+        if self._sock is None:
+            return True
+        poll = select.poll()
+        poll.register(self._sock, select.POLLIN)
+        return bool(poll.poll(timeout * 1000))
+
+    def ping_within(self, timeout: float) -> bool:
+        is_new, self.awaits_pong = not self.awaits_pong, True
+        if is_new:
+            self._execute_command(COMMAND.COM_PING, b"")  # type: ignore[attr-defined]
+        if self.is_readable(timeout if is_new else 0):
+            self.reset_reply_limits()
+            self._read_packet()  # type: ignore[no-untyped-call]
+            self.awaits_pong = False
+        return not self.awaits_pong
 
     def reset_reply_limits(self) -> None:
         self._left, self._deadline = MAX_REPLY, time.monotonic() + (self._read_timeout or QUERY_TIMEOUT)
@@ -354,7 +404,7 @@ class Interrupter:
     def track(self, sock: socket.socket) -> None:
         """Make `sock` the socket that `interrupt` shuts down. Raises Stopped after `stop`."""
         self.close()
-        self._socket = sock.dup()
+        self._socket = socket.socket(fileno=os.dup(sock.fileno()))  # a TLS socket has no dup()
         if self.stopped.is_set():
             raise Stopped("stopped while connecting")
 
@@ -553,11 +603,42 @@ class ServerConnection(Queries):
             self.query("SET @slave_gtid_ignore_duplicates=0")
         link = self.detach(wakeup)
         try:
-            link.send(len(command).to_bytes(3, "little") + b"\0" + command)
+            link.backlog = self._client.encode(_packet(command))
+            link.drain()
         except BaseException:
             link.close()
             raise
         return link
+
+    def reserve_thread(self, seconds: int) -> None:
+        """Make a thread of MariaDB's pool wait this long for our next command, which then need not queue for one."""
+        self.query(f"SET SESSION wait_timeout = {seconds}, SESSION net_read_timeout = {seconds}")
+        try:
+            self._client.begin_command()
+        except pymysql.err.MySQLError as error:
+            raise _translate_error(error, "a command failed") from error
+
+    def ping(self, timeout: float) -> bool:
+        """Return whether the server answers in time. If not, the connection stays open, and further calls only look
+        for that answer. Nothing else may be sent until it has come.
+        """
+        try:
+            return self._client.ping_within(timeout)
+        except pymysql.err.MySQLError:
+            self.close()
+            return False
+
+    def has_ended(self) -> bool:
+        """Return whether the server has closed this idle connection, or has sent the error that precedes that."""
+        if self._client.awaits_pong:
+            self.ping(0)
+            return not self._client.open
+        return self._client.is_readable(0)
+
+    def track(self, interrupter: Interrupter) -> None:
+        """Let `interrupter` end a connection that was opened with another one. Raises Stopped."""
+        if (sock := self._client.open_socket) is not None:
+            interrupter.track(sock)
 
     def interrupt(self) -> None:
         """Make another thread's statement, and all later ones, raise Disconnected."""
@@ -604,6 +685,17 @@ def read_password(path: Path | None, setting: str = "source.password_file") -> b
         return text_files.read_password(path)
     except OSError as error:
         raise Refused(f"{setting} {str(path)!r}: expected a file that can be read ({error.strerror})") from error
+
+
+def _packet(command: bytes) -> bytes:
+    return len(command).to_bytes(3, "little") + b"\0" + command
+
+
+def _padded(command: bytes) -> bytes:
+    """Return a packet of the reserved length. A query ignores spaces at its end, and a file name ends at a NUL."""
+    if len(command) > _RESERVED_LENGTH:
+        raise Disconnected(f"a command of {len(command)} bytes is too long for a reserved thread")
+    return _packet(command.ljust(_RESERVED_LENGTH, b" " if command[0] == COMMAND.COM_QUERY else b"\0"))
 
 
 def _decode(value: bytes | None) -> str | None:
@@ -720,4 +812,5 @@ def _translate_error(error: pymysql.err.MySQLError, what: str, refusal: type[Ref
         )
     if code in _PERMANENT_ERRORS:
         return refusal(f"{what}: {text} (error {code})", code=code)
-    return Disconnected(f"{what}: {text}" + (f" (error {code})" if code else ""), code=code)
+    kind = Unanswered if isinstance(error.__cause__, TimeoutError) else Disconnected
+    return kind(f"{what}: {text}" + (f" (error {code})" if code else ""), code=code)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kingbus_node.dbserver.facts.variables import Variables, read_status, read_variables
+from kingbus_node.dbserver.facts.variables import Variables, read_status_like, read_variables
 from kingbus_node.dbserver.queries import Queries
 
 SEMI_SYNC: Final = "rpl_semi_sync_source_"
@@ -56,4 +56,4 @@ class SemiSync:
 
 
 def read_semi_sync(server: Queries) -> SemiSync:
-    return SemiSync.of(read_variables(server, SEMI_SYNC_VARIABLES), read_status(server, SEMI_SYNC_STATUS))
+    return SemiSync.of(read_variables(server, SEMI_SYNC_VARIABLES), read_status_like(server, "rpl_semi_sync%"))

@@ -51,6 +51,14 @@ def read_status(server: Queries, names: Iterable[str]) -> Variables:
     return _show_global(server, "STATUS", names)
 
 
+def read_status_like(server: Queries, pattern: str) -> Variables:
+    """Like `read_status`, for a LIKE pattern. MariaDB then computes no other variable, such as its counts of grants,
+    which it cannot read while an account statement waits for its acknowledgement.
+    """
+    rows = server.query(f"SHOW GLOBAL STATUS LIKE {quote(pattern)}")
+    return Variables({str(name): value or "" for name, value in rows})
+
+
 def read_variable(server: Queries, name: str) -> str | None:
     """Return a global variable as SELECT prints it, whole and with 1 for ON; None if the server has no such one."""
     try:

@@ -16,6 +16,7 @@ from kingbus_node.dbserver.facts.sessions import (
     read_sessions,
 )
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.dbserver.semi_sync_dumps import read_lock_holders
 
 _RECHECK_DELAY: Final = 0.2
 _MAX_MARIADB_READERS: Final = 3
@@ -72,7 +73,9 @@ def describe_other_readers(server: Queries, cluster: ClusterIdentity) -> tuple[s
     most = 1 if server.dialect.has_server_uuid else _MAX_MARIADB_READERS  # a dump ends the one with the same UUID
     if not others and len(readers) > most:
         time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
-        others = ["an unregistered reader"] if len(_read_consumers(server)) > most else []
+        marked = read_lock_holders(server, cluster.uuid)  # a new leader ends the earlier ones after its own has begun
+        remaining = {None if reader.id in marked else reader.id for reader in _read_consumers(server)}
+        others = ["an unregistered reader"] if len(remaining) > most else []
     if not others:
         return ()
     advice = "point them at this cluster. One that has just left can stay listed for a minute"
