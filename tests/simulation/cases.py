@@ -12,6 +12,7 @@ from kingbus_node.raft.settings import Settings
 
 from .disk import Image
 from .network import Profile
+from .slow_nodes import SLOW_NODE_CASES
 from .source import Reader, Source
 from .world import DiskProfile, Node, Rules, World
 
@@ -602,4 +603,5 @@ CASES: dict[str, Callable[[Rules], None]] = {
     "slow-copy": slow_copy,
     "second-init": second_init,
     "majority-lost": majority_lost,
+    **SLOW_NODE_CASES,
 }

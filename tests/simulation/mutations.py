@@ -17,6 +17,7 @@ from kingbus_node.raft.core import Raft
 from kingbus_node.raft.incarnation import DataDirectory, Greeting, PeerHistory
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Kind, Message
+from kingbus_node.raft.pace import Pace, PaceMeter
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Storage
@@ -483,6 +484,70 @@ class ServeBeforeCommit(Raft):
         self._last_index_at_start = 0
 
 
+class LeadWhileSlow(Leadership):
+    """A slow leader keeps the leadership."""
+
+    def _successors_if_slow(self, pace: Pace) -> set[str]:
+        return set()
+
+
+class PreferSlowVoter(Leadership):
+    """A slow voter's priority counts again as soon as it no longer backs off."""
+
+    def _would_be_slow(self, progress: Progress) -> bool:
+        pace = Pace.decode(progress.pace)
+        return pace is not None and pace.backs_off
+
+
+class WaitForHungDisk(Leadership):
+    """A leader whose sync hangs keeps the leadership."""
+
+    def _successors_if_hung(self, stall: float) -> set[str]:
+        return set()
+
+
+class IgnoreSharedStalls(Leadership):
+    """A leader hands over during a long sync, although its followers have long syncs too."""
+
+    def _voter_paces(self) -> dict[str, Pace]:
+        return {voter: pace._replace(longest_sync=0) for voter, pace in super()._voter_paces().items()}
+
+
+class OneFasterVoter(Leadership):
+    """A leader hands over to a faster voter that would have to wait for a slow one."""
+
+    def _faster_quorum(self, pace: Pace) -> dict[str, Pace]:
+        return {voter: other for voter, other in self._voter_paces().items() if pace.slower_than(other)}
+
+
+class IgnoreDistance(Leadership):
+    """A leader hands over although its syncs are shorter than the round trip to its followers."""
+
+    def _successors_if_slow(self, pace: Pace) -> set[str]:
+        return set(self._faster_quorum(pace))
+
+
+class JudgeOneSecond(PaceMeter):
+    """A node is slow if its last second was."""
+
+    def _best_and_typical(self, periods, means: list[float]) -> tuple[int, int]:
+        return super()._best_and_typical(periods, means[-1:] * len(means))
+
+
+class IgnoreLoad(PaceMeter):
+    """A node is slow although its own work is the cause."""
+
+    def _is_loaded(self, periods) -> bool:
+        return False
+
+
+class NoBackoff(PaceMeter):
+    """A node that was a slow leader takes the leadership back as soon as it is a fast follower."""
+
+    def _back_off(self, now: float) -> None:
+        pass
+
+
 def _raft(raft_class: type[Raft]) -> Rules:
     return Rules(raft_class=raft_class)
 
@@ -574,4 +639,13 @@ MUTATIONS: dict[str, Mutation] = {
     "serve-before-commit": Mutation(_raft(ServeBeforeCommit), 5, ("late, never wrong",)),
     "transfer-prevote": Mutation(_raft(TransferPreVote), 0, ("liveness",)),
     "sit-out-when-removed": Mutation(_raft(SitOutWhenRemoved), "removed-leader", ("liveness",)),
+    "lead-while-slow": Mutation(_leadership(LeadWhileSlow), "slow-disk", ("slow leader",)),
+    "prefer-slow-voter": Mutation(_leadership(PreferSlowVoter), "slow-disk", ("disturbance",)),
+    "wait-for-hung-disk": Mutation(_leadership(WaitForHungDisk), "hung-disk", ("slow leader",)),
+    "ignore-shared-stalls": Mutation(_leadership(IgnoreSharedStalls), "shared-disk", ("disturbance",)),
+    "one-faster-voter": Mutation(_leadership(OneFasterVoter), "slow-majority", ("disturbance",)),
+    "ignore-distance": Mutation(_leadership(IgnoreDistance), "distant-followers", ("disturbance",)),
+    "judge-one-second": Mutation(Rules(meter_class=JudgeOneSecond), "short-stalls", ("disturbance",)),
+    "ignore-load": Mutation(Rules(meter_class=IgnoreLoad), "busy-leader", ("disturbance",)),
+    "no-backoff": Mutation(Rules(meter_class=NoBackoff), "small-quota", ("disturbance",)),
 }

@@ -19,6 +19,7 @@ from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutdatedLog
 from kingbus_node.raft.incarnation import DurableProgress
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, Message
+from kingbus_node.raft.pace import PaceMeter
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity
 from kingbus_node.serve.read_lease import ReadLease
@@ -51,6 +52,7 @@ class Rules:
     lease_class: type[ReadLease] = ReadLease
     tracker_class: type[LeaderTermTracker] = LeaderTermTracker
     driver_class: type[Driver] = Driver
+    meter_class: type[PaceMeter] = PaceMeter
 
 
 @dataclass(slots=True)
@@ -85,6 +87,12 @@ class Node:
     terms: LeaderTermTracker = field(init=False)
 
     driver: Driver = field(init=False)
+    meter: PaceMeter = field(init=False)
+    sync_start: float | None = None
+    sync_delay: float = 0.0
+    """Seconds that each of this node's syncs takes longer."""
+    cores: float = 0.05
+    """The CPU time that the process uses per second."""
 
     # `cluster.driver.Host`
 
@@ -264,14 +272,34 @@ class World:
         node.terms = self.rules.tracker_class(raft, node, raft.readable_index, 1 << 30, lambda: NotLeaderError(None))
         node.terms.add_term_listener(lambda leader_term: setattr(node, "work", leader_term))
         node.driver = self.rules.driver_class(raft, node.terms, node, lambda entry: Text(bytes(entry.payload)))
+        node.meter = self.rules.meter_class(raft, self.clock(node), 0.0)
         self.nodes[address] = node
         self._after_step(node)
+        self._measure_pace(node, 0.0)
         self._report_progress(node)
         isolation = ISOLATION * self.settings.election_timeout
         self._check_lease(node, self.rules.lease_class(node, node, isolation, lambda: self.clock(node)), isolation)
         for other in sorted(self.disks):
             if other != address:
                 self._dial_later(address, other)
+
+    def _measure_pace(self, node: Node, cpu: float) -> None:
+        """Call the node's pace meter when it is due and the process runs. `cpu` is the CPU time used so far."""
+        since = self.now
+
+        def due() -> None:
+            if not node.alive:
+                return
+            if node.paused_until > self.now:
+                self.at(node.paused_until, due)
+                return
+            used = cpu + node.cores * (self.now - since)
+            node.meter.tick(self.clock(node), used, node.sync_start)
+            if node.raft.leadership is not None and node.raft.leadership.transfer_target is not None:
+                self._after_step(node)  # nothing else can have changed, and the checks take time
+            self._measure_pace(node, used)
+
+        self.at(node.meter.deadline - node.clock_ahead, due)
 
     def _check_lease(self, node: Node, lease: ReadLease, isolation: float) -> None:
         """Check the read lease: a serving node has everything that was committed `isolation` seconds ago."""
@@ -534,6 +562,7 @@ class World:
         ticket = node.disk.sync_started()
         profile = self.disk_profile
         seconds = self.rng.expovariate(1 / profile.usual) * (100 if self.rng.random() < profile.slow else 1)
+        started = node.sync_start = self.now
 
         def finished() -> None:
             if not node.alive:
@@ -542,9 +571,11 @@ class World:
                 self.at(node.paused_until, finished)
                 return
             node.disk.sync_finished(ticket)
+            node.sync_start = None
+            node.meter.record_sync(self.now - started)
             self._step(node, lambda: node.driver.synced(self.clock(node)))
 
-        self.after(seconds, finished)
+        self.after(seconds + node.sync_delay, finished)
 
     def _arm_timer(self, node: Node) -> None:
         deadline = min(node.raft.deadline, node.driver.deadline)  # a scripted case may have changed the first

@@ -21,6 +21,7 @@ from kingbus_node.api.replicas import Replica
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.watchdog import BLOCKED
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
@@ -240,8 +241,13 @@ class NodeBackend:
         return admin_status.replicas(self.supervisor.connections.replicas(), self.reader, self.config.node.name)
 
     def stale_reason(self) -> str | None:
-        """Return why this node's data may be out of date, or None if it is caught up with a quorum. Does not block."""
-        return self.lease.unready_reason()
+        """Return why this node's data may be out of date, or None if it is caught up with a quorum."""
+        return BLOCKED if self.cluster.is_blocked else self.lease.unready_reason()
+
+    def check_responsive(self) -> None:
+        """Raise ``CommandRejected`` if a request might wait forever for Raft's thread or the disk."""
+        if self.cluster.is_blocked:
+            raise CommandRejected(f"{BLOCKED}: ask another node", Rejection.UNAVAILABLE, retryable=True, blocked=True)
 
     def leader_health(self) -> Health | None:
         """Fetch the leader's health over the Raft connection. Return None if it does not respond within seconds."""

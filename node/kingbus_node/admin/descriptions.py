@@ -173,6 +173,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "joining": "The member is a learner that becomes a voter once it has caught up.",
         "round_trip_seconds": "The round-trip time to the member.",
         "in_flight_bytes": "Bytes sent to the member and not yet acknowledged. Only the leader knows it.",
+        "slow": "`disk` or `cpu` while that makes the member much slower than the others. Only the leader knows it.",
         "version": "The member's Kingbus version; null if it did not respond, and with `local=true`.",
         "config": "The state of the member's configuration; null if it did not respond or cannot reload it, and with "
         "`local=true`.",

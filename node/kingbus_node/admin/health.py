@@ -19,6 +19,7 @@ from kingbus_node.failover.outlook import BEHIND, rewind_first, summarize_rejoin
 from kingbus_node.failover.protection import Reason, describe_refill
 from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
 from kingbus_node.raft.errors import NO_SPACE
+from kingbus_node.raft.pace import Slowness
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import encode
@@ -276,12 +277,18 @@ def _duration(seconds: float) -> str:
 
 
 def _member_findings(members: Iterable[Member]) -> Iterator[Finding]:
-    """Yield findings for a cluster of two voters, and for unreachable members with how many more may fail."""
+    """Yield findings for two voters, for slow members, and for unreachable ones with how many more may fail."""
     known = list(members)
     down = [member.name for member in known if not member.connected]
     voters = [member for member in known if member.role != "learner"]
     if len(voters) == 2 and not any(member.joining for member in known):
         yield Finding("the cluster has two voters", "the loss of either stops it", "Add a third, or remove one")
+    for cause, reason, advice in (
+        (Slowness.DISK, "its syncs are slow", "Check its disk"),
+        (Slowness.CPU, "it gets too little CPU time", "Check its CPU limit and its host's load"),
+    ):
+        if slow := [member.name for member in known if member.slow == cause]:
+            yield Finding("much slower than the other nodes", reason, advice, slow)
     if not down:
         return
     spare = sum(member.connected for member in voters) - (len(voters) // 2 + 1)

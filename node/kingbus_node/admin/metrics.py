@@ -175,6 +175,9 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
         ("in_flight_bytes", "Bytes sent to the member and not yet acknowledged."),
     ):
         yield _gauges(f"raft_member_{name}", text, "member", [(m.name, getattr(m, name)) for m in status.members])
+    text = "1 while the member's disk or CPU makes it much slower than the others. Leader only."
+    slow = [(member.name, member.slow is not None) for member in status.members if status.role == "leader"]
+    yield _gauges("raft_member_slow", text, "member", slow)
 
     source, states = status.source, get_args(StateName) if status.role == "leader" else ()
     text = "1 for the current state of replication from the source. Leader only."

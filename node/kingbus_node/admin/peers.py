@@ -124,6 +124,8 @@ def merge_status(
             member | {part: answers.get(member["name"], {}).get(part) for part in _MEMBER_FIELDS} for member in members
         ]
     replicas, extra = _deduplicate(replicas), list[Finding]()
+    if blocked := [name for name, (_, body) in responses.items() if isinstance(body, dict) and body.get("blocked")]:
+        extra.append(Finding("blocked, probably by a hung disk", advice="Check its disk", nodes=blocked))
     if leader_health is not None:
         reports[leader] = asdict(leader_health)
     elif leader in failed:

@@ -30,6 +30,7 @@ from kingbus_node.util.adapters import adapter
 logger = logging.getLogger(__name__)
 
 _PROBE_THREADS = 2
+_RECHECK_SECONDS = 0.1
 _T = TypeVar("_T")
 
 
@@ -57,7 +58,7 @@ class QueryHandlers:
         return web.json_response({"live": True})
 
     async def readyz(self, _request: web.Request) -> web.Response:
-        reasons = await self._probe(lambda: [*self._node.unready_reasons()])
+        reasons = await self._read(lambda: [*self._node.unready_reasons()], self._probe_threads)
         if not reasons:
             return web.json_response({"ready": True})
         return problem(
@@ -78,6 +79,17 @@ class QueryHandlers:
         """Run a health check in the probe threads, so that it does not queue behind requests that wait for peers."""
         return await asyncio.get_running_loop().run_in_executor(self._probe_threads, check)
 
+    async def _read(self, read: Callable[[], _T], threads: ThreadPoolExecutor | None = None) -> _T:
+        """Call `read` in a thread. Raises ``CommandRejected`` if the node is blocked, or becomes so meanwhile."""
+        self._node.check_responsive()
+        result = asyncio.get_running_loop().run_in_executor(threads, read)
+        try:
+            while not (await asyncio.wait([result], timeout=_RECHECK_SECONDS))[0]:
+                self._node.check_responsive()
+            return result.result()
+        finally:
+            result.cancel()
+
     async def metrics(self, _request: web.Request) -> web.Response:
         """Serve the metrics. Anyone may scrape, so requests that wait together share one collection, to limit load."""
         requested = time.monotonic()
@@ -85,7 +97,7 @@ class QueryHandlers:
             started, text = self._last_scrape
             if started < requested:
                 started = time.monotonic()
-                text = await self._probe(self._metrics.exposition)
+                text = await self._read(self._metrics.exposition, self._probe_threads)
                 self._last_scrape = (started, text)
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE})
 
@@ -124,10 +136,10 @@ class QueryHandlers:
         """Return the cluster's status as JSON, merged from all nodes unless ``local_only``. With ``disconnected`` it
         also lists disconnected replicas.
         """
-        status = await asyncio.to_thread(self._node.status)
+        status = await self._read(self._node.status)
         status = replace(status, verdict=assess(status))
         if disconnected or not local_only:  # the cluster's health depends on refused replicas
-            offline = await asyncio.to_thread(self._node.disconnected_replicas)
+            offline = await self._read(self._node.disconnected_replicas)
             status = replace(status, replicas=[*status.replicas, *offline])
         local: dict[str, object] = adapter(Status).dump_python(status, mode="json")
         if local_only:

@@ -168,6 +168,13 @@ class AdminServer:
             response.headers[STALE_HEADER] = " ".join(reason.split()).encode("ascii", "replace").decode()
 
     @web.middleware
+    async def _refuse_if_blocked(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Send clients to another node. This precedes `_authorize`, whose threads may all be waiting for the disk."""
+        if needs_token(request.path):
+            self._node.check_responsive()
+        return await handler(request)
+
+    @web.middleware
     async def _authorize(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if self._token is not None and needs_token(request.path):
             refused = await asyncio.to_thread(check_access, request, self._token)  # reads the token's file
@@ -177,7 +184,8 @@ class AdminServer:
 
     def _application(self) -> web.Application:
         application = web.Application(
-            middlewares=[self._limiter.track_request, error_middleware, self._authorize], client_max_size=64 * 1024
+            middlewares=[self._limiter.track_request, error_middleware, self._refuse_if_blocked, self._authorize],
+            client_max_size=64 * 1024,
         )
         application.on_response_prepare.append(self._mark_stale)
         for route in self.routes():

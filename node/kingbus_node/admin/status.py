@@ -54,6 +54,7 @@ def _member(member: MemberStatus, admin: str | None) -> Member:
         joining=member.joining,
         round_trip_seconds=member.round_trip,
         in_flight_bytes=member.in_flight_bytes,
+        slow=None if member.slow is None else member.slow.value,
     )
 
 

@@ -57,6 +57,7 @@ class Member:
     in_flight_bytes: int | None = None
     version: str | None = None
     config: ConfigStatus | None = None
+    slow: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ from kingbus_node.cluster.options import POSITIONS, ClusterOptions
 from kingbus_node.cluster.repair import Repairer
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import StreamHandler, Transport
+from kingbus_node.cluster.watchdog import BLOCKED
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import NotLeaderError, ProtocolError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
@@ -159,6 +160,8 @@ class Cluster:
     @property
     def waiting_for(self) -> str | None:
         """A status message with advice while this node waits for a quorum or for more voters; else None."""
+        if not self._loop.watchdog.await_round():
+            return BLOCKED
         if not self.has_quorum_contact:
             return self._advice_if_new() or self._table.waiting_for()
         configuration = self._terms.status.configuration
@@ -233,6 +236,11 @@ class Cluster:
     def failure(self) -> Exception | None:
         """The error that stopped Raft on this node, or None."""
         return self._terms.failure
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether Raft's thread is stuck. Whatever needs that thread or the disk may then wait forever."""
+        return self._loop.watchdog.is_blocked()
 
     @property
     def is_leader(self) -> bool:

@@ -32,10 +32,12 @@ from kingbus_node.cluster.syncer import Syncer
 from kingbus_node.cluster.transport.frames import Ping, Pong
 from kingbus_node.cluster.transport.links import Lane, Link
 from kingbus_node.cluster.transport.transport import Transport
+from kingbus_node.cluster.watchdog import Watchdog
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import CorruptEntryError, OutdatedLogError, ProtocolError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.messages import FROM_LEADER, Message
+from kingbus_node.raft.pace import PaceMeter
 from kingbus_node.store.errors import LogFailedError, LogFullError, StoreError
 from kingbus_node.store.log import Log
 
@@ -45,6 +47,7 @@ _INLINE_BYTES: Final = 128 << 10
 """More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
 _BOOKKEEPING_SECONDS: Final = 0.02
 """How long after a sync the mark, the free space, the quorum contact and the metrics are brought up to date."""
+_OVERDUE_SECONDS: Final = 2.0
 _KEEPALIVES: Final = (Ping, Pong)
 
 T = TypeVar("T")
@@ -78,6 +81,7 @@ class Loop:
         self.peers = Peers(self._raft, transport, journal.report_corruption)
         self.send = self.peers.send
         self.publish = journal.commit
+        self.watchdog = Watchdog(inbox, self._is_overdue)
         on_copied = partial(inbox.post, self._end_copy)
         self.copier = Copier(log, journal, transport.open_stream, on_copied, min_entries=options.copy_behind)
         self.on_corrupt_entries: Callable[[str, int], None]
@@ -92,6 +96,7 @@ class Loop:
         self._ping_interval = min(1.0, options.election_timeout / upkeep.HEARTBEATS)
         self._last_poll = self._next_ping = time.monotonic()
         self._next_bookkeeping = 0.0  # 0: nothing is waiting for it
+        self._meter = PaceMeter(raft, time.monotonic(), time.process_time())
         self._syncer = Syncer(log, partial(inbox.post, self._end_sync), inbox.fail)
         self._standby = Standby(self._standby_round, inbox, self._ping_interval / 2)
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
@@ -121,6 +126,14 @@ class Loop:
             return result
 
         return self.inbox.call(run)
+
+    def _is_overdue(self) -> bool:
+        """Return whether this round has lasted so long that the other voters go on without this node. Thread-safe."""
+        status, sync_start, now = self._terms.status, self._sync_start, time.monotonic()
+        limit = max(_OVERDUE_SECONDS, status.election_timeout)
+        if status.transfer_target is not None and sync_start is not None and now - sync_start > _OVERDUE_SECONDS / 2:
+            limit = _OVERDUE_SECONDS / 4  # it hands over with a hung disk, and cannot store its successor's term
+        return self._running and len(status.configuration.voters) > 1 and now - self._last_poll > limit
 
     # Requests: see `Inbox`
 
@@ -195,6 +208,7 @@ class Loop:
             self._next_bookkeeping = self._next_bookkeeping or now + _BOOKKEEPING_SECONDS
             syncer = self._syncer
             if not may_block or syncer.last_seconds >= SHORT_SYNC_SECONDS or self._log.unsynced_bytes > _INLINE_BYTES:
+                self._meter.record_size(self._log.unsynced_bytes)
                 syncer.request()
             elif self._standby.cover(syncer.sync_inline):
                 self._end_sync()
@@ -211,8 +225,8 @@ class Loop:
             if wanted >= 0:
                 poll.register(wanted, select.POLLIN)
             self._polled_feed = wanted
-        deadline = 0.0 if peers.unread else min(driver.deadline, self._next_ping, self._next_bookkeeping or math.inf)
-        ready = poll.poll(max(0.0, deadline - time.monotonic()) * 1000)
+        deadline = min(driver.deadline, self._next_ping, self._meter.deadline, self._next_bookkeeping or math.inf)
+        ready = poll.poll(0 if peers.unread else max(0.0, deadline - time.monotonic()) * 1000)
         now = time.monotonic()
         if now - self._last_poll > self._ping_interval * 4:
             peers.discount(now - self._last_poll)
@@ -247,6 +261,8 @@ class Loop:
         if now >= self._next_ping:
             self._next_ping = now + self._ping_interval
             self._keep_up(now)
+        if now >= self._meter.deadline:
+            self._meter.tick(now, time.process_time(), self._sync_start)
 
     def _receive(self, link: Link, lane: Lane) -> None:
         for message in self.peers.receive(link, lane):
@@ -282,9 +298,12 @@ class Loop:
         self.peers.dial_members()
         self._log.flush_mark()
         self._journal.check_space()
-        for samples, observe in ((self._syncer.seconds, self._on_sync), (self._terms.commit_seconds, self._on_commit)):
-            while samples:
-                observe(samples.popleft())
+        syncs, commits = self._syncer.seconds, self._terms.commit_seconds
+        while syncs:
+            self._on_sync(seconds := syncs.popleft())
+            self._meter.record_sync(seconds)
+        while commits:
+            self._on_commit(commits.popleft())
 
     def _keep_up(self, now: float) -> None:
         self.peers.ping(now)

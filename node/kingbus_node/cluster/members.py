@@ -14,6 +14,7 @@ from kingbus_node.raft.configuration import Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import waiting_message
+from kingbus_node.raft.pace import Slowness
 
 MemberKind = Literal["voter", "learner", "witness"]
 
@@ -34,6 +35,7 @@ class MemberStatus:
     :param round_trip: the measured round-trip time in seconds
     :param contact: seconds since the leader sent the newest message that the member has responded to
     :param in_flight_bytes: bytes of entries that were sent and are not yet acknowledged
+    :param slow: why the member is much slower than a quorum of the others; None if it is not
     """
 
     name: str
@@ -48,6 +50,7 @@ class MemberStatus:
     round_trip: float | None = None
     contact: float | None = None
     in_flight_bytes: int | None = None
+    slow: Slowness | None = None
 
 
 class MemberTable:
@@ -182,4 +185,5 @@ class MemberTable:
             round_trip=link.round_trip if link else None,
             contact=max(0.0, time.monotonic() - progress.contact) if progress else None,
             in_flight_bytes=progress.in_flight_bytes if progress else None,
+            slow=None if leadership is None else leadership.slowness(address),
         )

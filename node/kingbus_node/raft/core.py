@@ -76,6 +76,7 @@ from kingbus_node.raft.messages import (
     Vote,
     VoteReply,
 )
+from kingbus_node.raft.pace import Pace
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity, Proposal, Snapshot, Storage
 from kingbus_node.store.durable import HardState
@@ -126,6 +127,7 @@ class Raft:
         self.peers: set[str] = set()
         self.data_dir = self.data_dir_class(address, storage)
         self.suspended: str | None = None
+        self.pace = 0  # encoded, because every response carries it
         self._rng = rng
         self._syncing: int | None = None
         self._votes: dict[str, bool] = {}
@@ -440,6 +442,12 @@ class Raft:
         """Give up the leadership and stop campaigning for `reason`, such as a full disk. None lifts the suspension."""
         self.now = max(self.now, now)
         self.suspended = reason
+
+    def record_pace(self, pace: Pace, stall: float, now: float) -> bool:
+        """Record this node's pace. Return whether it starts to hand over: see ``Leadership.hand_over_if_slow``."""
+        self.now = max(self.now, now)
+        self.pace = pace.encode()
+        return self.leadership is not None and self.leadership.hand_over_if_slow(pace, stall)
 
     def messages(self, now: float, *, announce: bool = True) -> list[tuple[str, Message]]:
         """Return and clear the queued (peer, message) pairs, to send in order. `announce`: see ``Leadership.flush``.
@@ -907,7 +915,7 @@ class Raft:
             received=self._received,
             rejected=rejected,
             hint_index=hint if rejected else int(self.now * 1e6),
-            hint_term=self._term_at(hint) if hint else 0,
+            hint_term=(self._term_at(hint) if hint else 0) if rejected else self.pace,
             incarnation=identity.incarnation,
             admitted=identity.admitted,
             full=self.storage.low_on_space or not self.storage.writable,

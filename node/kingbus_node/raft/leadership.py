@@ -7,7 +7,7 @@ and matchIndex are reinitialized after each election (3.3). It acts only when ``
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from operator import attrgetter
 from typing import Protocol
 
@@ -15,6 +15,7 @@ from kingbus_node.raft.configuration import Configuration, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, ProtocolError, QuorumLossError
 from kingbus_node.raft.incarnation import DataDirectory, DurableProgress
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Install, Kind, Message, TimeoutNow
+from kingbus_node.raft.pace import FACTOR, SLOW_MS, Pace, Slowness
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Proposal, Storage
@@ -27,6 +28,11 @@ _REPLICATE = Mode.REPLICATE
 _IS_FULL, _SIZE = attrgetter("full"), attrgetter("size")
 _PROMPT_BYTES = 64 << 10
 """With at most this many bytes in flight, the commit index sent with entries needs no separate notification."""
+_HUNG_SECONDS = 0.85
+"""A sync hangs once the pace meter has seen it run for this long, and for `_HUNG_TIMEOUTS` election timeouts."""
+_HUNG_TIMEOUTS = 0.4
+_RETRY_TIMEOUTS = 10
+"""Election timeouts between a slow leader's attempts to hand over. A failed one stops commits for one timeout."""
 
 
 class Core(Protocol):
@@ -43,6 +49,7 @@ class Core(Protocol):
     durable_index: int
     peers: set[str]
     suspended: str | None
+    pace: int
     configuration: Configuration
     configuration_index: int
 
@@ -76,6 +83,7 @@ class Leadership:
         self.deadline = raft.now + raft.settings.heartbeat_interval
         """The time of the next heartbeat, at which ``tick`` is due."""
         self._preferred: tuple[str, float] | None = None
+        self._next_hand_over = float("-inf")
 
     @property
     def ready(self) -> bool:
@@ -119,6 +127,7 @@ class Leadership:
         progress.contact = max(progress.contact, reply.clock / 1e6)
         if reply.hint_index and not reply.rejected:  # the follower's clock
             progress.last_response = self._raft.now, reply.hint_index / 1e6
+            progress.pace = reply.hint_term
         if progress.full and not reply.full:
             progress.connect(self._storage.last_index)
         progress.full = reply.full
@@ -528,29 +537,32 @@ class Leadership:
         logger.info("%s is transferring leadership to %s", node_label(raft.address), chosen)
         return chosen
 
-    def _best_voter(self, *, at_once: bool = False) -> str | None:
+    def _best_voter(self, *, at_once: bool = False, among: Container[str] | None = None) -> str | None:
         """Return the address of the best voter to transfer leadership to (longest matching log), or None.
 
         A witness is chosen only if no other voter has been sent all committed entries. Entries in flight count, because
         a transfer waits for them. With `at_once` it cannot wait, so only a voter with the whole log outranks a witness.
+        A slow voter comes after the others of its kind.
         """
         raft, last = self._raft, self._storage.last_index
         candidates = [
             (
                 member.priority >= 0
                 and (p.match >= last if at_once else p.mode is Mode.REPLICATE and p.next > raft.commit_index),
+                self.slowness(p.address) is None,
                 min(p.match, last),
                 member.priority,
                 p.address,
             )
             for member in raft.configuration.members
             if member.role is MemberRole.VOTER
+            and (among is None or member.address in among)
             and (p := self.progress.get(member.address))
             and self.counts(member.address)
             and not p.full
             and not self._is_unresponsive(p)
         ]
-        return max(candidates)[3] if candidates else None
+        return max(candidates)[-1] if candidates else None
 
     def _send_timeout_now(self) -> None:
         progress = self.progress.get(self.transfer_target or "")
@@ -589,6 +601,7 @@ class Leadership:
             and not (p := self.progress[m.address]).full
             and not self._is_unresponsive(p)
             and p.match >= raft.commit_index
+            and not self._would_be_slow(p)
         ]
         if not better:
             self._preferred = None
@@ -599,6 +612,96 @@ class Leadership:
         elif raft.now - self._preferred[1] >= raft.settings.priority_timeouts * raft.settings.election_timeout:
             self._preferred = None
             self.transfer(best)
+
+    # Slow nodes: see ``pace``
+
+    def hand_over_if_slow(self, pace: Pace, stall: float) -> bool:
+        """Start a transfer if a quorum would commit much faster without this node, and return whether it has started.
+
+        `stall` is the seconds for which its current sync has run. Simulation: ``lead-while-slow``, case slow-disk.
+        """
+        raft = self._raft
+        for progress in self.progress.values():
+            if progress.last_response is not None:
+                progress.round_trip = min(progress.round_trip, progress.last_response[0] - progress.contact)
+        if self.transfer_target is not None or raft.now < self._next_hand_over:
+            return False
+        if successors := self._successors_if_hung(stall):
+            reason = f"a sync has been running for {stall:.1f} s"
+        elif successors := self._successors_if_slow(pace):
+            reason = f"its syncs take {pace.typical_sync} ms, and its timers fire {pace.typical_delay} ms late"
+        else:
+            return False
+        target = self._best_voter(among=successors - raft.settings.not_preferred)
+        if target is None:
+            return False
+        logger.warning("%s is much slower than its followers: %s", node_label(raft.address), reason)
+        self._next_hand_over = raft.now + _RETRY_TIMEOUTS * raft.settings.election_timeout
+        self.transfer(target)
+        return True
+
+    def slowness(self, member: str) -> Slowness | None:
+        """Return why a member is much slower than a quorum of the other voters, or None if it is not."""
+        pace = self._pace_of(member)
+        if pace is None:
+            return None
+        return next((pace.slower_than(other) for other in self._faster_quorum(pace).values()), None)
+
+    def _faster_quorum(self, pace: Pace) -> dict[str, Pace]:
+        """Return the voters that are much faster than `pace`, if they are a quorum. Otherwise every leader would have
+        to wait for a slow node. Simulation: ``one-faster-voter``, case slow-majority.
+        """
+        if not pace.is_settled or max(pace.best_sync, pace.best_delay) < SLOW_MS:
+            return {}
+        faster = {voter: other for voter, other in self._voter_paces().items() if pace.slower_than(other)}
+        return faster if len(faster) >= self._raft.configuration.quorum else {}
+
+    def _successors_if_slow(self, pace: Pace) -> set[str]:
+        """Return the voters that should lead instead of this node, if it is slow.
+
+        A distant voter would add its round trip to commits that wait for one already. One that backs off may have the
+        same CPU quota as this node. Simulation: ``ignore-distance``, case distant-followers.
+        """
+        return {
+            voter
+            for voter, other in self._faster_quorum(pace).items()
+            if 2 * self.progress[voter].round_trip < max(pace.best_sync, pace.best_delay) / 1000
+            and not (other.backs_off and pace.slower_than(other) is Slowness.CPU)
+        }
+
+    def _successors_if_hung(self, stall: float) -> set[str]:
+        """Return the voters that have synced what this node's hung sync has not, if they are a quorum.
+
+        They must have had no long sync of their own lately, or the cause may be storage that all nodes share.
+        Simulation: ``wait-for-hung-disk``, case hung-disk; ``ignore-shared-stalls``, case shared-disk.
+        """
+        raft = self._raft
+        if stall < max(_HUNG_SECONDS, _HUNG_TIMEOUTS * raft.settings.election_timeout):
+            return set()
+        ahead = {
+            voter
+            for voter, other in self._voter_paces().items()
+            if voter != raft.address
+            and self.progress[voter].match > raft.durable_index
+            and FACTOR * other.longest_sync / 1000 <= stall
+        }
+        return ahead if len(ahead) >= raft.configuration.quorum else set()
+
+    def _would_be_slow(self, progress: Progress) -> bool:
+        """Return whether a follower's pace cancels its priority. Simulation: ``prefer-slow-voter``, case slow-disk."""
+        pace, own = Pace.decode(progress.pace), Pace.decode(self._raft.pace)
+        return pace is not None and own is not None and (pace.backs_off or pace.slower_than(own) is not None)
+
+    def _voter_paces(self) -> dict[str, Pace]:
+        voters = filter(self.counts, self._raft.configuration.voters)
+        return {voter: pace for voter in voters if (pace := self._pace_of(voter)) is not None}
+
+    def _pace_of(self, member: str) -> Pace | None:
+        """Return a member's pace, or None if it reports none or takes no entries."""
+        if member == self._raft.address:
+            return Pace.decode(self._raft.pace)
+        progress = self.progress[member]
+        return None if progress.full or self._is_unresponsive(progress) else Pace.decode(progress.pace)
 
     # Helpers
 

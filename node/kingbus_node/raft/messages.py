@@ -118,7 +118,8 @@ class AppendReply(NamedTuple):
     :param rejected: the `prev_index` that failed the consistency check, or 0
     :param hint_index: after a rejection, the last entry that could match, which the leader probes next. Otherwise the
         sender's clock in microseconds; 0 from release 0.1.0
-    :param hint_term: after a rejection, the term at `hint_index`
+    :param hint_term: after a rejection, the term at `hint_index`. Otherwise the sender's encoded ``pace.Pace``; 0 if
+        it has none, as in earlier releases
     :param incarnation: the sender's incarnation
     :param admitted: the cluster has admitted that incarnation: see ``incarnation``
     :param full: the sender has no space for entries from the source, or cannot write at all

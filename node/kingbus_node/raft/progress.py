@@ -35,6 +35,8 @@ class Progress:
     :param full: the follower reports that it is low on space, or cannot write
     :param last_attempt: when the follower was last sent an entry although it was full
     :param keeps_up: the follower could be promoted to voter without delaying commits: see ``update_keeps_up``
+    :param pace: the encoded ``pace.Pace`` that the follower reports; 0 if none
+    :param round_trip: the shortest time that the follower was seen to take for a response
     """
 
     address: str
@@ -55,6 +57,8 @@ class Progress:
     in_flight_bytes: int = 0
     _in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     keeps_up: bool = False
+    pace: int = 0
+    round_trip: float = float("inf")
     _round_end: int = 0
     _round_start: float = 0.0
 

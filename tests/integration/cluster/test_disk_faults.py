@@ -36,6 +36,7 @@ def test_leader_with_hung_disk_transfers_leadership(lab: Lab, disks: FaultyDisks
         wait_until(lambda: not leader.cluster.is_leader, TIMEOUT, "it hands over", interval=0.005)
         new = lab.write("after")
         assert new is not leader
+        wait_until(lambda: leader.cluster.suspended, TIMEOUT, "it stops campaigning", interval=0.005)
         match = re.search(r"fsync has been running for more than ([\d.]+) s", leader.cluster.suspended or "")
         assert match
         assert float(match[1]) >= 0.5, "or its election timeout, which grows with round trips"

@@ -130,6 +130,9 @@ class FakeNode:
     def stale_reason(self) -> str | None:
         return self.stale
 
+    def check_responsive(self) -> None:
+        """Do nothing: this node is never blocked."""
+
     def leader_health(self) -> Health | None:
         return self.health_of_leader
 
