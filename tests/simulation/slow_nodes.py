@@ -91,6 +91,8 @@ def starved_leader(rules: Rules) -> None:
     world.starve(world.first)
     world.expect_hand_over(10)
     world.expect_same_leader(5)
+    world.network.hold(world.first.address, world.leader().address, world.now + 3)  # it falls behind with responding
+    world.expect_same_leader(2)
     assert world.slow_nodes() == {world.first.address: Slowness.CPU}
 
 

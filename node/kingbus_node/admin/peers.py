@@ -18,6 +18,7 @@ import aiohttp
 from aiohttp import web
 
 from kingbus_node.admin.health import combine
+from kingbus_node.admin.problems import PROBLEM
 from kingbus_node.api.binlogs import Binlog
 from kingbus_node.api.cluster import Health, Member
 from kingbus_node.api.findings import Finding
@@ -71,7 +72,7 @@ class Peers:
             call = self._session.request(method, url, headers=headers, allow_redirects=False, timeout=limit)
             async with call as response:
                 body = await response.read()
-                is_json = response.content_type == "application/json"
+                is_json = response.content_type in ("application/json", PROBLEM)
                 parsed = await response.json() if body and is_json else None
                 return response.status, _to_local_clock(parsed, response.headers.get("Date"))
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:

@@ -693,15 +693,16 @@ class Leadership:
         return pace is not None and own is not None and (pace.backs_off or pace.slower_than(own) is not None)
 
     def _voter_paces(self) -> dict[str, Pace]:
-        voters = filter(self.counts, self._raft.configuration.voters)
+        """Return the paces of the voters that could be part of a quorum now."""
+        voters = (v for v in self._raft.configuration.voters if self.counts(v) and not self._is_unreachable(v))
         return {voter: pace for voter in voters if (pace := self._pace_of(voter)) is not None}
 
     def _pace_of(self, member: str) -> Pace | None:
-        """Return a member's pace, or None if it reports none or takes no entries."""
+        """Return a member's pace, or None if it reports none or takes no entries. It may respond very late."""
         if member == self._raft.address:
             return Pace.decode(self._raft.pace)
         progress = self.progress[member]
-        return None if progress.full or self._is_unresponsive(progress) else Pace.decode(progress.pace)
+        return Pace.decode(progress.pace) if progress.connected and not progress.full else None
 
     # Helpers
 

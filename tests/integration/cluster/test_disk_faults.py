@@ -11,6 +11,7 @@ import pytest
 from support.clusters.disk_faults import LONG_ELECTION_TIMEOUT, FaultyDisks
 from support.clusters.lab import TIMEOUT, Lab, new_deadline, note, notes
 
+from kingbus_node.cluster.watchdog import BLOCKED
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ConsensusFailedError
 from kingbus_node.raft.leadership import Leadership
@@ -47,6 +48,26 @@ def test_leader_with_hung_disk_transfers_leadership(lab: Lab, disks: FaultyDisks
     wait_until(lambda: leader.cluster.suspended is None, TIMEOUT, "it may lead again", interval=0.005)
     lab.check_equal()
     assert notes(leader.log) == ["before", "while it hangs", "after"]
+
+
+def test_leader_hands_over_and_knows_that_it_is_blocked_if_all_its_writes_hang(
+    lab: Lab, disks: FaultyDisks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes = lab.start_cluster(3, slow_sync=1000)  # only the comparison with its followers can move it
+    leader = lab.write("before")
+    assert not leader.cluster.is_blocked
+    released, store = disks.hang(leader), leader.log.set_hard_state
+    monkeypatch.setattr(leader.log, "set_hard_state", lambda state: released.wait() and store(state))
+    try:
+        leader.cluster.leader_term().propose([note("while it hangs")])
+        wait_until(lambda: any(n.cluster.is_leader for n in nodes if n is not leader), TIMEOUT, "it hands over")
+        wait_until(lambda: leader.cluster.waiting_for == BLOCKED, TIMEOUT, "it cannot store the new term")
+        wait_until(lambda: leader.cluster.is_blocked, TIMEOUT, "it tells the admin API so")
+    finally:
+        released.set()
+    wait_until(lambda: not leader.cluster.is_blocked and not leader.cluster.is_leader, TIMEOUT, "it follows")
+    lab.check_equal()
+    assert notes(leader.log) == ["before", "while it hangs"]
 
 
 def test_follower_with_hung_disk_does_not_block_commits(lab: Lab, disks: FaultyDisks) -> None:

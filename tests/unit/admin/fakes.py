@@ -74,6 +74,7 @@ class FakeNode:
     stale: str | None = None
     primary: str = "db1:3306"
     index: int = 42
+    blocked: bool = False
 
     def find_primary(self, servers):
         return None if self.stale else (self.primary if self.primary in servers else None, self.index)
@@ -131,7 +132,8 @@ class FakeNode:
         return self.stale
 
     def check_responsive(self) -> None:
-        """Do nothing: this node is never blocked."""
+        if self.blocked:
+            raise CommandRejected("it is blocked", Rejection.UNAVAILABLE, blocked=True)
 
     def leader_health(self) -> Health | None:
         return self.health_of_leader

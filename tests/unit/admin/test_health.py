@@ -178,6 +178,11 @@ CASES: list[tuple[Status, str, str]] = [
         f"node-2: cannot store new binlogs: its disk is full or nearly full. {FREE_SPACE}",
     ),
     (
+        replace(HEALTHY, members=[*THREE[:2], replace(THREE[2], slow="disk")]),
+        "degraded",
+        "node-3: much slower than the other nodes: its syncs are slow. Check its disk",
+    ),
+    (
         replace(FOLLOWER, suspended="an fsync has been running for more than 5 s"),
         "degraded",
         "node-2: cannot become leader: an fsync has been running for more than 5 s",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import threading
 import time
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -68,6 +69,24 @@ def test_unresponsive_node_is_named_and_the_others_are_shown(monkeypatch: pytest
         status = cluster.ask("node-2", "/v1/status")
         assert ids(status) == ["replica-1", "replica-2"]
         assert status.json["silent"] == ["node-3"]
+
+
+def test_node_that_becomes_blocked_responds_and_is_named_by_the_others() -> None:
+    with trio() as cluster:
+        node, released = cluster.nodes["node-3"], threading.Event()
+
+        def hang():
+            node.blocked = True
+            released.wait()
+            return STATUS
+
+        node.status = hang
+        try:
+            paths = ("/v1/status", "/v1/binlogs", "/readyz", "/metrics", "/livez")
+            assert [cluster.ask("node-3", path).status for path in paths] == [503, 503, 503, 503, 200]
+            assert "node-3: blocked" in cluster.ask("node-2", "/v1/status").json["verdict"]["text"]
+        finally:
+            released.set()
 
 
 def test_replica_list_uses_the_latest_record_of_any_node() -> None:

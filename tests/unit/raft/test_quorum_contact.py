@@ -153,11 +153,12 @@ def test_read_lease_survives_ordinary_leader_change(seed: int, change: str) -> N
     world.run(1)
     for one in served:
         one.unready_count = 0
+    term = leader.raft.term
     CHANGES[change](world, leader)
     for _ in range(100):
         world.run(0.1)
         now = world.leader()
         if now is not None and now is not leader:
             world.propose(now, 20)
-    assert world.leader() in followers
+    assert world.leader().raft.term > term  # a successor whose sync stalls may hand the leadership back
     assert [one.unready_count for one in served] == [0, 0]
