@@ -168,7 +168,8 @@ class StandbyKeeper:
 
     def _record_failure(self, error: Exception) -> None:
         now = time.monotonic()
-        self._endpoint += 1
+        if self._session is None:
+            self._endpoint += 1
         if isinstance(error, Refused) or (isinstance(error, Disconnected) and error.code in _ACCOUNT_IS_FULL):
             self._replace(None)  # and wait until the next renewal, because failed logins can lock an account
         else:

@@ -23,10 +23,10 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.facts.binlog_files import read_gtid_purged
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.reserved_connection import is_reserved_in_use
-from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.dbserver.semi_sync_dumps import mark_dump
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, refusing_bad_replies
 from kingbus_node.source.errors import OtherServer
@@ -63,19 +63,23 @@ class StandbySession:
         replaces: Self | None,
     ) -> Self:
         """Log in to the server `identity`, and check it as for a dump. The caller closes `replaces` afterwards."""
-        with ExitStack() as stack:
+
+        def log_in() -> ServerConnection:
             connection = stack.enter_context(closing(connect()))
+            if read_identity(connection).key != identity:
+                raise OtherServer(f"{connection.endpoint} did not lead to {identity}")
+            return connection
+
+        with ExitStack() as stack:
+            connection = log_in()
             replica = replica.for_dump(connection.dialect)
             info = check_and_register(connection, settings, replica, heartbeat, None, register=False)
-            if info.identity != identity:
-                raise OtherServer(f"{connection.endpoint} did not lead to {identity}")
             if not info.semi_sync or info.semi_sync_dormant:
                 raise Disconnected("the source has semi-sync off")
             session = cls(connection, settings, replica, info)
             with refusing_bad_replies(connection):
                 if info.dialect.is_mariadb and read_variable(connection, "thread_handling") == "pool-of-threads":
-                    session.checker = stack.enter_context(closing(connect()))
-                    check_identity(session.checker, identity)
+                    session.checker = log_in()
                 _check_room(connection, 0 if replaces is None else len(replaces.connections))
                 session._prepare()
             stack.pop_all()

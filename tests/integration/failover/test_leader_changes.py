@@ -145,13 +145,13 @@ def test_standby_session_acknowledges_nothing_after_a_binlog_reset(begin, releas
         others = kill_leader_and_pause_the_others(stage.cluster)
         wait_until(lambda: not own_sessions(root, "Binlog Dump"), 60, "the dump to end", interval=0.2)
         root.query("RESET MASTER" if release == MARIADB else "RESET BINARY LOGS AND GTIDS")
-        start_waiting(source, root, "CREATE DATABASE other")
+        statement = start_waiting(source, root, "CREATE DATABASE other")
     for node in others:
         node.resume()
     leader = stage.cluster.wait_leader()
     wait_until(lambda: leader.status()["source"]["state"] == "refused", 60, "the refusal", interval=0.2)
     assert "cannot use the standby session" in leader.log.read_text()
-    assert not any(str(row[4]).startswith("Binlog Dump") for row in source.sql("SHOW PROCESSLIST"))
+    assert not statement.done() or statement.exception() is not None  # the fence may have ended it
 
 
 @pytest.mark.long
