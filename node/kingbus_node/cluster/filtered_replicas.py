@@ -29,6 +29,7 @@ class Doubt(StrEnum):
     IGNORED_ERRORS = "(ignored errors)"
     DATA_ERROR = "(a replication error)"
     CRASH = "(a crash)"
+    SAME_SERVER_ID = "(the same server_id)"
     IMPORT = "(an import)"
     DIFFERS = "(a difference)"
 
@@ -50,6 +51,7 @@ _CAUSES: Final = {
     Doubt.FILTER: "it has run with a replication filter",
     Doubt.IGNORED_ERRORS: "it was set to ignore replication errors",
     Doubt.DATA_ERROR: "a replicated transaction did not match its data",
+    Doubt.SAME_SERVER_ID: "it has run with the source's server_id",
     Doubt.CRASH: "it has restarted without a drain while innodb_flush_log_at_trx_commit was not 1",
 }
 _DOUBTS: Final = {doubt.value: doubt for doubt in Doubt}

@@ -35,9 +35,10 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.errors import DeadlineMissedError, ServerError
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.failover.automatic import AutomaticFailover
 from kingbus_node.failover.decisions import requested_target
-from kingbus_node.failover.doubts import DoubtRecorder
+from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin
 from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.faults import source_fault
@@ -259,10 +260,11 @@ class FailoverController:
             try:
                 with self.topology.connect_for_changes(endpoint) as server:
                     rejoin_server(self.topology, leader_term, endpoint, server, provisioning=provisioning)
+                    identity = read_identity(server.queries).key
             except DeadlineMissedError as error:
                 raise CommandRejected(f"{error}: try again", Rejection.UNAVAILABLE) from error
             self.topology.record(
-                leader_term, lambda old: Metadata.skipped.to([at for at in old.skipped if at != str(endpoint)])
+                leader_term, lambda old: after_rejoin(old, endpoint, identity, is_rebuilt=provisioning)
             )
 
     def _choose_candidate(

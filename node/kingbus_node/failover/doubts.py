@@ -17,6 +17,7 @@ from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.store.metadata import Changes, LastComparison, Metadata
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
@@ -87,6 +88,16 @@ class DoubtRecorder:
             return changes | without_doubt(old, identity) if clears_mark else changes
 
         self._topology.record(leader_term, change)
+
+
+def after_rejoin(old: Metadata, endpoint: Address, identity: str, *, is_rebuilt: bool) -> Changes:
+    """Return the change for a server that has rejoined. If it has run with the source's server_id, it was recorded by
+    its address. Now that it has an identity of its own, that record becomes a doubt like the others.
+    """
+    if str(endpoint) not in old.skipped:
+        return {}
+    changes = Metadata.skipped.to([at for at in old.skipped if at != str(endpoint)])
+    return changes if is_rebuilt else changes | with_doubt(old, identity, Doubt.SAME_SERVER_ID)
 
 
 def lossy_boots(seen: Observation) -> dict[str, int]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import closing
 
@@ -128,3 +129,17 @@ def test_leftover_channel_and_skipped_error_end_the_protection(begin, release):
         candidate.sql("STOP REPLICA", f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT")
         candidate.sql("START REPLICA")
     wait_unprotected_reason(stage, "may lack rows")
+
+
+@pytest.mark.long
+def test_rejoin_alone_does_not_clear_a_candidate_that_had_the_server_id_of_the_source(begin):
+    stage = begin(MARIADB, nodes=1)
+    source, candidate = stage.servers
+    candidate.sql(f"SET GLOBAL server_id = {source.value('SELECT @@server_id')}")
+    wait_until(lambda: stage.name(candidate) in json.loads(log_of(stage))["facts"].get("lack", ()), 60, "the record")
+    candidate.sql("SET GLOBAL server_id = 77")
+    with pytest.raises(CommandRefused, match="source's server_id"):  # this polls it again, too
+        stage.promote(candidate)
+    wait_until(lambda: stage.try_rejoin(candidate), 60, "the rejoin")
+    follow_advice(stage, "may lack rows, because it has run with the source's server_id")
+    stage.wait_protected()
