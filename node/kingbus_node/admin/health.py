@@ -36,6 +36,12 @@ _DAY: Final = 86400.0
 _EXPIRY_WARNING: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
 _RETIRE_ADVICE: Final = "retire it (docs/tasks/retire-a-server.md)"
 _HANG_ADVICE: Final = "Restore a majority, or see docs/tasks/take-writes-without-the-cluster.md"
+_BLOCKED_LOGINS: Final = Finding(
+    "waiting commits may be blocking logins to the source",
+    "it accepts connections but does not answer, as when CREATE USER or GRANT waits for this cluster",
+    "On MySQL, run `SET GLOBAL rpl_semi_sync_source_enabled = OFF` in an administrator's session that is still open. "
+    "For other ways, see docs/reference/sources.md#if-the-source-is-blocked",
+)
 
 
 def assess(status: Status) -> Health:
@@ -174,6 +180,8 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     elif source.state != "connected":
         summary = f"cannot replicate from {name}" if source.state == "refused" else f"{name} is unreachable"
         yield Finding(summary, str(source.error), _source_advice(status))
+        if source.cause == Cause.SESSIONS_BLOCKED:
+            yield _BLOCKED_LOGINS
     elif source.doubt:
         yield Finding(f"replication from {name} may have stopped", source.doubt)
     elif source.acknowledgers_missing:

@@ -199,6 +199,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield counter("source_transactions", text, counters.source_transactions)
     yield counter("source_reconnects", "Connections to the source after the first.", counters.source_reconnects)
     yield gauge("source_semisync", "1 while the source waits for this node's acknowledgements.", source.semi_sync)
+    text = "1 while this node has an idle session on the source to take over with. Only on voters, with semi-sync."
+    yield gauge("source_standby_session", text, source.standby_session)
     text = "The number of other semi-sync replicas for whose sake Kingbus does not acknowledge commits; normally 0."
     yield gauge("source_other_acknowledgers", text, source.other_acknowledgers)
     text = "Seconds that commits on the source have waited for an acknowledgement without any of them finishing."
