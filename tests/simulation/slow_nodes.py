@@ -128,7 +128,7 @@ def slow_majority(rules: Rules) -> None:
 def distant_followers(rules: Rules) -> None:
     """The leader's slow sync ends before its followers' responses arrive."""
     world = SteadyWorld(rules, delay=0.04)
-    world.first.sync_delay = 0.05
+    world.first.sync_delay = 0.06
     world.expect_same_leader(15)
 
 

@@ -15,7 +15,7 @@ from kingbus_node.raft.configuration import Configuration, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, ProtocolError, QuorumLossError
 from kingbus_node.raft.incarnation import DataDirectory, DurableProgress
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Install, Kind, Message, TimeoutNow
-from kingbus_node.raft.pace import FACTOR, SLOW_MS, Pace, Slowness
+from kingbus_node.raft.pace import SLOW_MS, SYNC_FACTOR, Pace, Slowness
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Proposal, Storage
@@ -683,7 +683,7 @@ class Leadership:
             for voter, other in self._voter_paces().items()
             if voter != raft.address
             and self.progress[voter].match > raft.durable_index
-            and FACTOR * other.longest_sync / 1000 <= stall
+            and SYNC_FACTOR * other.longest_sync / 1000 <= stall
         }
         return ahead if len(ahead) >= raft.configuration.quorum else set()
 

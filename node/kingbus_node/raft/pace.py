@@ -15,10 +15,14 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-SLOW_MS: Final = 30
+SLOW_MS: Final = 50
 """A node whose syncs and waits for the CPU are shorter is not slow, however fast the others are."""
-FACTOR: Final = 5
-"""A slow node takes at least this many times as long as another."""
+SYNC_FACTOR: Final = 8
+"""A slow node's syncs or waits take at least this many times as long as another node's syncs."""
+DELAY_FACTOR: Final = 20
+"""The same for the other node's waits for the CPU. If all nodes are short of CPU time, the leader waits several times
+as long as its followers, because its threads also wait for each other.
+"""
 PERIODS: Final = 8
 """The number of consecutive periods, of about one second each, in which a node must be slow."""
 BUSY_CORES: Final = 0.25
@@ -73,7 +77,7 @@ class Pace(NamedTuple):
 
     def slower_than(self, other: Pace) -> Slowness | None:
         """Return why this node is much slower than `other`, or None if it is not."""
-        limit = max(SLOW_MS, FACTOR * max(other.typical_sync, other.typical_delay))
+        limit = max(SLOW_MS, SYNC_FACTOR * other.typical_sync, DELAY_FACTOR * other.typical_delay)
         if self.best_delay >= limit:  # first, because waiting for the CPU also prolongs syncs
             return Slowness.CPU
         return Slowness.DISK if self.best_sync >= limit else None

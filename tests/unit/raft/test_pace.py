@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.raft.messages import MAX_NUMBER
-from kingbus_node.raft.pace import BULK_BYTES, Pace, PaceMeter
+from kingbus_node.raft.pace import BULK_BYTES, Pace, PaceMeter, Slowness
 
 
 class Core:
@@ -20,6 +20,12 @@ class Core:
 def test_encoded_pace_is_a_number_that_earlier_releases_accept(pace):
     assert 0 < pace.encode() <= MAX_NUMBER
     assert Pace.decode(pace.encode()) == pace
+
+
+def test_leader_is_not_slow_while_its_followers_wait_for_the_cpu_too():
+    leader, follower = Pace(40, 60, 700, 70, 90, True, False), Pace(1, 1, 5, 1, 1, True, False)
+    assert leader.slower_than(follower) is Slowness.CPU
+    assert leader.slower_than(follower._replace(typical_delay=4)) is None
 
 
 def test_pause_of_the_process_is_no_hung_sync():
