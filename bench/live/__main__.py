@@ -7,8 +7,11 @@ examples:
   make bench-live ARGS="--setups group-replication"
   make bench-live ARGS="--tables lag --setups 1-node --readers 100"
   make bench-live ARGS="--tables gtid-set"
+  make bench-live ARGS="--tables region --seconds 2 --rounds 3"
+  make bench-live ARGS="--tables pauses --setups transfer killed --rounds 5"
   make bench-live ARGS="--from-json live.json --plots docs/pictures"
 
+The tables region and pauses imitate a cloud region, which needs root, cc and ip.
 The exit code is 1 if a measurement fails. A missed target is reported but does not change the exit code.
 """
 
@@ -22,6 +25,7 @@ import signal
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -60,7 +64,8 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     setups = list(dict.fromkeys(case.name for case in CASES))
     tables = [table.value for table in Table]
-    add("--tables", nargs="+", choices=tables, default=tables[:2], help="default: commits lag")
+    usual = [Table.COMMITS, Table.LAG, *([Table.REGION] if os.geteuid() == 0 else [])]
+    add("--tables", nargs="+", choices=tables, default=usual, help="default: commits lag, and region for root")
     add("--setups", nargs="+", choices=setups, default=setups, help="default: all of the chosen tables")
     add("--must-reach", action="store_true", help="only the set-ups that have targets")
     add("--clients", nargs="+", type=_positive, metavar="N", help="sysbench clients (default: 1 8 64; gtid-set: 1)")
@@ -69,7 +74,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=_positive, default=5, metavar="N", help="length of each measurement (default: 5)")
     add("--rounds", type=_positive, default=1, metavar="N", help="measure each row N times and keep the median")
     add("--no-baseline", action="store_true", help="skip the baselines, and with them the ratios")
-    add("--mysql", choices=_series(Flavor.MYSQL), default="9.7", help="except in group-replication (default: 9.7)")
+    add("--mysql", choices=_series(Flavor.MYSQL), default="9.7", help="default: 9.7; groups and the region use 8.4")
     add("--mariadb", choices=_series(Flavor.MARIADB), default="10.11", help="default: %(default)s")
     add("--directory", type=Path, metavar="DIR", help="existing parent for data directories (default: $TMPDIR)")
     add("--json", type=Path, metavar="FILE", help="save the results here, after every row")
@@ -117,21 +122,19 @@ def _measure(cases: Sequence[Case], options: argparse.Namespace) -> Results:
         }
     )
 
-    def record(row: Row) -> None:
-        _log(f"[{time.monotonic() - started:3.0f} s] {format_progress(row)}")
-        results.rows.append(row)
-        if options.json:
-            options.json.write_text(results.to_json())
-
     environment = Environment(servers, Sysbench.find(), options.directory)
-    run_cases(
-        cases,
-        environment,
-        record,
-        seconds=options.seconds,
-        rounds=options.rounds,
-        with_baseline=not options.no_baseline,
+    rows = run_cases(
+        cases, environment, seconds=options.seconds, rounds=options.rounds, with_baseline=not options.no_baseline
     )
+    with closing(rows):
+        for row in rows:
+            _log(f"[{time.monotonic() - started:3.0f} s] {format_progress(row)}")
+            if isinstance(row, Row):
+                results.rows.append(row)
+            else:
+                results.pauses.append(row)
+            if options.json:
+                options.json.write_text(results.to_json())
     return results
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
@@ -15,6 +15,18 @@ class Table(StrEnum):
     COMMITS = "commits"
     LAG = "lag"
     GTID_SET = "gtid-set"
+    REGION = "region"
+    PAUSES = "pauses"
+
+
+class Event(StrEnum):
+    """Something that happens to the leader in the table of pauses."""
+
+    TRANSFER = "transfer"
+    KILLED = "killed"
+    SLOW_DISK = "slow-disk"
+    STARVED = "starved"
+    HUNG_DISK = "hung-disk"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +47,15 @@ class Setup:
     group_replication: bool = False
     """Make the source the primary of a group of three, without semi-sync."""
     applying_replica: bool = False
-    """Add a replica that reads from a Kingbus follower and applies what it reads."""
+    """Add a replica that applies what it reads from a Kingbus follower, or from the source if there are no nodes."""
     like_group_member: bool = False
     """Give all servers the release and options that Group Replication needs."""
     filters: int = 0
     """Spread the readers over this many users with different table filters, which all allow the benchmark's table."""
     gtids: bool = True
     """Run a MySQL source with gtid_mode = ON, and not OFF."""
+    in_region: bool = False
+    """Run in `region.py`, with rows of a chosen size. Kingbus has automatic failover and an archive there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +70,8 @@ class Case:
     """One row is measured for each: the number of readers in the lag table, of sysbench clients in the others."""
     rate: int = 0
     """Commits per second to generate; 0 is unlimited."""
+    row_bytes: int = 0
+    """The size of an inserted row in the region."""
 
 
 THREE_NODES: Final = "3-nodes"
@@ -65,10 +81,19 @@ GROUP_REPLICATION: Final = "group-replication"
 MANY_READERS: Final = "1000-readers"
 FILTERS: Final = "filters"
 LAG_RATE: Final = 500
+SMALL_ROW: Final = 200
 
 _CLIENTS: Final = (1, 8, 64)
 _READERS: Final = (1, 16, 100)
 _MARIADB: Final = Flavor.MARIADB
+
+_REGION_REPLICA: Final = Setup(tls=True, applying_replica=True, like_group_member=True, in_region=True)
+_REGION_CLUSTER: Final = replace(_REGION_REPLICA, nodes=3)
+_REGION_BASELINES: Final = {
+    FLOOR: replace(_REGION_REPLICA, floor=True, tls=False),
+    "semi-sync": _REGION_REPLICA,
+    GROUP_REPLICATION: replace(_REGION_REPLICA, group_replication=True, applying_replica=False),
+}
 
 # Cases with the same baseline are adjacent, so that its servers start only once.
 CASES: Final = (
@@ -93,4 +118,10 @@ CASES: Final = (
     Case(Table.LAG, "mariadb", Setup(nodes=1, flavor=_MARIADB), Setup(flavor=_MARIADB), _READERS, LAG_RATE),
     Case(Table.LAG, FILTERS, Setup(nodes=1, filters=5), Setup(nodes=1), (50,), LAG_RATE),
     Case(Table.GTID_SET, "5000-uuids", Setup(nodes=3, uuids=5000), Setup(nodes=3), (1,)),
+    *(
+        Case(Table.REGION, name, _REGION_CLUSTER, baseline, clients, row_bytes=row_bytes)
+        for clients, row_bytes in ((_CLIENTS, SMALL_ROW), ((8,), 20_000), ((1,), 100_000))
+        for name, baseline in _REGION_BASELINES.items()
+    ),
+    *(Case(Table.PAUSES, event.value, _REGION_CLUSTER, _REGION_CLUSTER, (1,)) for event in Event),
 )

@@ -8,7 +8,7 @@ from bench.live.results import Measurement
 from bench.live.usage import cpu_seconds
 
 
-def measure_commits(deployment: Deployment, *, clients: int, seconds: int) -> Measurement:
+def measure_commits(deployment: Deployment, *, clients: int, seconds: int, row_bytes: int = 0) -> Measurement:
     """Commit as fast as possible. Raise BenchmarkError if any commit was not acknowledged."""
     source = deployment.source
     deployment.reset()
@@ -16,7 +16,7 @@ def measure_commits(deployment: Deployment, *, clients: int, seconds: int) -> Me
     groups = (deployment.measured_pids(), [source.pid], leader_pids)
     counters = None if deployment.setup.group_replication else semi_sync.Counters.read(source)
     before = [cpu_seconds(pids) for pids in groups]
-    report = deployment.sysbench.run(source.port, clients=clients, seconds=seconds)
+    report = deployment.sysbench.run(source.port, clients=clients, seconds=seconds, row_bytes=row_bytes)
     cpu, source_cpu, leader_cpu = (cpu_seconds(pids) - start for pids, start in zip(groups, before, strict=True))
     if counters is None:
         group_replication.verify(source)
@@ -31,4 +31,5 @@ def measure_commits(deployment: Deployment, *, clients: int, seconds: int) -> Me
         cpu_seconds=cpu,
         source_cpu_seconds=source_cpu,
         leader_cpu_seconds=leader_cpu if leader_pids else None,
+        node_memory_mb=deployment.node_memory_mb(),
     )

@@ -28,6 +28,7 @@ from support.servers.nodes import ClusterProcess
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
+from kingbus_node.demo.servers.managed import accounts, failover_settings
 from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
@@ -52,6 +53,14 @@ _SOURCE_OPTIONS_BY_FLAVOR: Final[Mapping[Flavor, Options]] = {
 # The build of MySQL 9.7 has no Group Replication plugin.
 _GROUP_MEMBER_RELEASE: Final = "mysql-8.4"
 _GROUP_MEMBER_OPTIONS: Final[Options] = {"performance-schema": "ON"}
+# With room for large rows, and without O_DIRECT, no server in the region waits for the machine's real disk.
+_REGION_OPTIONS: Final[Options] = {
+    "innodb-redo-log-capacity": "1G",
+    "innodb-buffer-pool-size": "1G",
+    "innodb-flush-method": "fsync",
+    "plugin-load-add": "semisync_source.so;semisync_replica.so",
+}
+_REGION_GROUP_SETTINGS: Final = {"ssl_mode": "'REQUIRED'", "recovery_use_ssl": "ON", "paxos_single_leader": "ON"}
 _REPLICA_OPTIONS_BY_FLAVOR: Final[Mapping[Flavor, Options]] = {
     Flavor.MYSQL: {"plugin-load-add": "semisync_replica.so", "rpl-semi-sync-replica-enabled": "ON"},
     Flavor.MARIADB: {"rpl-semi-sync-slave-enabled": "ON"},
@@ -71,6 +80,10 @@ class Environment:
 def release_of(setup: Setup, chosen: Mapping[Flavor, str]) -> str:
     """Return the name of the release that a set-up's servers run."""
     return _GROUP_MEMBER_RELEASE if setup.like_group_member else chosen[setup.flavor]
+
+
+def socket_of(server: Server) -> Path:
+    return server.data / str(server.value("SELECT @@socket"))
 
 
 @dataclass(slots=True)
@@ -106,6 +119,20 @@ class Deployment:
     def leader_pids(self) -> list[int]:
         """Return the processes of the leading node; none without Kingbus."""
         return [] if self.cluster is None else process_group(self.cluster.wait_leader().pid)
+
+    def node_memory_mb(self) -> float | None:
+        """Return the PSS of the largest node; None without Kingbus."""
+        nodes = [] if self.cluster is None else self.cluster.nodes
+        return max((pss_megabytes(process_group(node.pid)) for node in nodes), default=None)
+
+    def wait_protected(self) -> None:
+        """Wait until the cluster could fail over without losing a commit."""
+
+        def is_protected() -> bool:
+            protection = self.cluster and self.cluster.wait_leader().local_status().protected
+            return protection is not None and protection.state == "protected"
+
+        wait_until(is_protected, _TIMEOUT_SECONDS, "the source to be protected", interval=0.2)
 
     def wait_applied(self) -> None:
         """Wait until no server has a backlog, whose work would slow down the next measurement."""
@@ -149,24 +176,32 @@ def deploy(setup: Setup, environment: Environment, *, with_semi_sync: bool) -> I
             stack.enter_context(tempfile.TemporaryDirectory(prefix="kingbus-bench-", dir=environment.directory))
         )
         source = _start_durable_server(setup, environment.servers[setup], directory, 1, stack)
-        deployment = Deployment(setup, environment.sysbench, source)
+        sysbench = environment.sysbench.for_region(socket_of(source)) if setup.in_region else environment.sysbench
+        deployment = Deployment(setup, sysbench, source)
         if setup.group_replication:
             _start_group(deployment, directory, stack)
-        _prepare_source(source, setup, environment.sysbench)
+        elif setup.applying_replica:
+            deployment.appliers = [_start_durable_server(setup, source.binaries, directory, 2, stack)]
+        _prepare_source(source, setup, sysbench)
         with_semi_sync &= not setup.group_replication
         if with_semi_sync:
             semi_sync.enable(source)
         if setup.nodes:
-            deployment.cluster = cluster = _start_cluster(source, setup, directory, stack)
-            if setup.applying_replica:
-                deployment.appliers = [_start_applying_replica(cluster, deployment, directory, stack)]
+            deployment.cluster = _start_cluster(deployment, directory, stack)
         elif setup.floor:
             deployment.stand_in_pids = _start_floor(source, directory, stack)
+        elif setup.applying_replica:
+            deployment.appliers[0].sql("SET GLOBAL rpl_semi_sync_replica_enabled = ON")
+            deployment.stand_in_pids = [deployment.appliers[0].pid]
         elif with_semi_sync:
             deployment.stand_in_pids = [_start_replica(source, setup, directory, stack).pid]
+        if setup.applying_replica:
+            _connect_applying_replica(deployment)
+        if setup.nodes and setup.in_region:
+            deployment.wait_protected()
         if with_semi_sync:
             wait_until(lambda: semi_sync.Counters.read(source).replicas, _TIMEOUT_SECONDS, "a semi-sync replica")
-        environment.sysbench.run(source.port, clients=4, seconds=2, commits=_WARM_UP_COMMITS)
+        sysbench.run(source.port, clients=4, seconds=2, commits=_WARM_UP_COMMITS)
         deployment.wait_applied()
         # Write back the copied data directories now, not during a measurement.
         os.sync()
@@ -189,6 +224,8 @@ def _start_durable_server(
         options |= NO_GTIDS
     if setup.like_group_member:
         options |= _GROUP_MEMBER_OPTIONS
+    if setup.in_region:
+        options |= _REGION_OPTIONS
     if setup.group_replication:
         options |= GROUP_REPLICATION_PLUGIN
     server = Server(binaries, directory / f"server-{server_id}", server_id=server_id, options=options)
@@ -203,17 +240,13 @@ def _start_group(deployment: Deployment, directory: Path, stack: ExitStack) -> N
         for server_id in range(2, MEMBERS + 1)
     ]
     deployment.stand_in_pids = [server.pid for server in deployment.appliers]
-    ReplicationGroup([primary, *deployment.appliers])
+    ReplicationGroup([primary, *deployment.appliers], _REGION_GROUP_SETTINGS if deployment.setup.in_region else None)
 
 
-def _start_applying_replica(
-    cluster: ClusterProcess, deployment: Deployment, directory: Path, stack: ExitStack
-) -> Server:
-    replica = _start_durable_server(deployment.setup, deployment.source.binaries, directory, 2, stack)
-    leader = cluster.wait_leader()
-    follower = next(node for node in cluster.nodes if node is not leader)
-    replicate(replica, Upstream(follower.port), options=", SOURCE_SSL = 0")
-    return replica
+def _connect_applying_replica(deployment: Deployment) -> None:
+    cluster = deployment.cluster
+    upstream = deployment.source if cluster is None else cluster.followers(cluster.wait_leader())[0]
+    replicate(deployment.appliers[0], Upstream(upstream.port), options=f", SOURCE_SSL = {int(deployment.setup.tls)}")
 
 
 def _start_floor(source: Server, directory: Path, stack: ExitStack) -> list[int]:
@@ -237,6 +270,8 @@ def _prepare_source(source: Server, setup: Setup, sysbench: Sysbench) -> None:
     if setup.uuids > 1:
         purged = ",".join(f"{uuid.uuid4()}:1-1000" for _ in range(setup.uuids - 1))
         source.sql(f"SET GLOBAL gtid_purged = '+{purged}'")
+    if setup.nodes and setup.in_region:
+        source.sql(*accounts(source.binaries))
     source.sql(f"CREATE DATABASE {DATABASE}")
     sysbench.prepare(source.port)
     if setup.flavor is Flavor.MARIADB:
@@ -255,7 +290,8 @@ def _start_replica(source: Server, setup: Setup, directory: Path, stack: ExitSta
     return replica
 
 
-def _start_cluster(source: Server, setup: Setup, directory: Path, stack: ExitStack) -> ClusterProcess:
+def _start_cluster(deployment: Deployment, directory: Path, stack: ExitStack) -> ClusterProcess:
+    source, setup = deployment.source, deployment.setup
     settings: dict[str, dict[str, object]] = {
         "source": {
             # A replica starts empty, so it needs the transaction that created the table.
@@ -264,6 +300,12 @@ def _start_cluster(source: Server, setup: Setup, directory: Path, stack: ExitSta
         },
         "serve": {"max_connections": MAX_CONNECTIONS, "tls": {"require": setup.tls}},
     }
+    if setup.in_region:
+        servers = [source, *deployment.appliers]
+        settings["source"] |= failover_settings(directory, servers, [server.port for server in servers], "automatic")
+        del settings["source"]["failover"]["after"]  # the demo shortens it
+        (directory / "archive").mkdir()
+        settings["archive"] = {"url": (directory / "archive").absolute().as_uri()}
     if setup.filters:
         users = [
             {"user": name, "password": REPLICATION_PASSWORD, "tables": {"include": [f"{DATABASE}.*", f"{name}.*"]}}

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from bench.live.cases import Table
-from bench.live.results import Measurement, Results, Row
+from bench.live.results import Measurement, Pause, Results, Row
 from bench.live.targets import checks
 
 
@@ -74,7 +74,18 @@ _LAYOUTS: Final[Mapping[Table, _Layout]] = {
         "clients",
         _COMMIT_COLUMNS,
     ),
+    Table.REGION: _Layout(
+        "Commits in a region with 1 ms round trips and syncs, on MySQL 8.4. Kingbus has 3 nodes, automatic failover\n"
+        "and an archive, and each set-up names its baseline. All have a server that applies the commits, and all but\n"
+        "the floor use TLS. Memory is the PSS of the largest node, without mapped files.",
+        "clients",
+        (*_COMMIT_COLUMNS, _Column("node MB", lambda m: m.node_memory_mb, decimals=0)),
+    ),
 }
+_PAUSES_TITLE: Final = (
+    "One client's commits in the region, when the leader changes or is in trouble. Each round is a row."
+)
+_PAUSE_HEADINGS: Final = ("event", "usual commit", "longest commit", "normal again after")
 
 
 def format_report(results: Results) -> str:
@@ -84,6 +95,8 @@ def format_report(results: Results) -> str:
         if rows := results.of(table):
             headings = ["set-up", layout.connections, *(column.heading for column in layout.columns)]
             sections += [layout.title, _markdown(headings, [line for row in rows for line in _lines(row, layout)])]
+    if results.pauses:
+        sections += [_PAUSES_TITLE, _markdown(_PAUSE_HEADINGS, [_pause_cells(pause) for pause in results.pauses])]
     targets = [
         [check.name, check.value, check.target, "met" if check.met else "MISSED"]
         for row in results.rows
@@ -94,20 +107,27 @@ def format_report(results: Results) -> str:
     return "\n\n".join(sections)
 
 
-def format_progress(row: Row) -> str:
+def format_progress(row: Row | Pause) -> str:
     """Return a one-line summary of a row."""
+    if isinstance(row, Pause):
+        return ", ".join(map(" ".join, zip(_PAUSE_HEADINGS, _pause_cells(row), strict=True)))
     subject = row.subject
     figures = (
         f"{subject.rate:.0f} commits/s, p50 {subject.p50_ms:.2f} ms, CPU {subject.cpu_ms_per_commit:.2f} ms/commit"
     )
     ratio = "" if row.ratio is None else f" ({row.ratio:.2f}x)"
-    return f"{row.table} {row.setup}, {_LAYOUTS[row.table].connections}={row.connections}{ratio}: {figures}"
+    return f"{row.table} {row.setup}, {_LAYOUTS[row.table].connections}={row.load}{ratio}: {figures}"
+
+
+def _pause_cells(pause: Pause) -> list[str]:
+    normal = "never" if pause.normal_after_seconds is None else f"{pause.normal_after_seconds:.2f} s"
+    return [pause.event, f"{pause.usual_ms:.1f} ms", f"{pause.longest_seconds:.2f} s", normal]
 
 
 def _lines(row: Row, layout: _Layout) -> Iterator[list[str]]:
-    yield [row.setup, str(row.connections), *(_cell(column, row.subject, row.baseline) for column in layout.columns)]
+    yield [row.setup, row.load, *(_cell(column, row.subject, row.baseline) for column in layout.columns)]
     if row.baseline is not None:
-        yield ["  baseline", str(row.connections), *(_cell(column, row.baseline, None) for column in layout.columns)]
+        yield ["  baseline", row.load, *(_cell(column, row.baseline, None) for column in layout.columns)]
 
 
 def _cell(column: _Column, measurement: Measurement, baseline: Measurement | None) -> str:

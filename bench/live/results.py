@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Self
 
-from bench.live.cases import Table
+from bench.live.cases import Event, Table
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +25,8 @@ class Measurement:
     reader_cpu_seconds: float | None = None
     added_memory_mb: float | None = None
     """Growth in PSS of the serving processes since before the first reader connected."""
+    node_memory_mb: float | None = None
+    """PSS of the largest node after the run."""
 
     @property
     def rate(self) -> float:
@@ -51,6 +53,12 @@ class Row:
     """Commits per second that sysbench was asked for; 0 is unlimited."""
     subject: Measurement
     baseline: Measurement | None
+    row_bytes: int = 0
+
+    @property
+    def load(self) -> str:
+        """The number of connections, and the size of a row if it was chosen."""
+        return f"{self.connections}, {self.row_bytes:,} B" if self.row_bytes else str(self.connections)
 
     @property
     def figure(self) -> float:
@@ -69,9 +77,21 @@ class Row:
 def _figure(table: Table, measurement: Measurement) -> float:
     return {
         Table.COMMITS: measurement.rate,
+        Table.REGION: measurement.rate,
         Table.LAG: measurement.p50_ms,
         Table.GTID_SET: measurement.cpu_ms_per_commit,
     }[table]
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """The effect of one event on a client's commits."""
+
+    event: Event
+    usual_ms: float
+    longest_seconds: float
+    normal_after_seconds: float | None
+    """None if commits stayed slow until the benchmark ended the fault."""
 
 
 @dataclass(slots=True)
@@ -81,6 +101,7 @@ class Results:
     environment: dict[str, str]
     """Versions and parameters, for the heading of the report."""
     rows: list[Row] = field(default_factory=list)
+    pauses: list[Pause] = field(default_factory=list)
 
     def of(self, table: Table) -> list[Row]:
         return [row for row in self.rows if row.table is table]
@@ -99,7 +120,9 @@ class Results:
                 offered_rate=row["offered_rate"],
                 subject=Measurement(**row["subject"]),
                 baseline=Measurement(**row["baseline"]) if row["baseline"] else None,
+                row_bytes=row.get("row_bytes", 0),
             )
             for row in saved["rows"]
         ]
-        return cls(saved["environment"], rows)
+        pauses = [Pause(**pause | {"event": Event(pause["event"])}) for pause in saved.get("pauses", ())]
+        return cls(saved["environment"], rows, pauses)

@@ -1,4 +1,4 @@
-"""Finding sysbench, running `oltp_insert`, and parsing its report."""
+"""Finding sysbench, running its inserts, and parsing its report."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final, Self
 
 from bench.live.errors import BenchmarkError
@@ -55,15 +56,18 @@ def _sleep() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Sysbench:
-    """The command line that runs `oltp_insert`, without its options."""
+    """The command line that runs sysbench, and the script that it runs."""
 
     command: tuple[str, ...]
+    script: str
+    socket: Path | None = None
+    """The server's Unix socket, to use instead of its port."""
 
     @classmethod
     def find(cls) -> Self:
         """Use the sysbench on PATH, or else unpack Debian's package into the cache directory."""
         if program := shutil.which("sysbench"):
-            return cls((program, "oltp_insert"))
+            return cls((program,), "oltp_insert")
         try:
             root = unpacked("sysbench", ("sysbench",))
         except ToolMissing as error:
@@ -72,7 +76,11 @@ class Sysbench:
         scripts = root / "usr/share/sysbench"
         environment = (f"LUA_PATH={scripts}/?.lua", f"MARIADB_PLUGIN_DIR={loader.parent}/libmariadb3/plugin")
         start = (str(loader), "--library-path", str(loader.parent), str(root / "usr/bin/sysbench"))
-        return cls(("env", *environment, *start, str(scripts / "oltp_insert.lua")))
+        return cls(("env", *environment, *start), str(scripts / "oltp_insert.lua"))
+
+    def for_region(self, socket: Path) -> Self:
+        """Return a sysbench that takes `row_bytes`, and whose own statements avoid the region's delay."""
+        return replace(self, script=str(Path(__file__).with_name("sized_rows.lua")), socket=socket)
 
     def prepare(self, port: int) -> None:
         """Create the empty table. The database must exist."""
@@ -86,6 +94,7 @@ class Sysbench:
         seconds: int,
         rate: int = 0,
         commits: int = 0,
+        row_bytes: int = 0,
         while_waiting: Callable[[], None] = _sleep,
     ) -> Report:
         """Insert rows for `seconds`, or until there are `commits` of them if that is not 0.
@@ -94,12 +103,17 @@ class Sysbench:
         `while_waiting` is called repeatedly until sysbench exits, and should return within about 20 ms.
         """
         options = [f"--threads={clients}", f"--time={seconds}", f"--rate={rate}", f"--events={commits}"]
+        if row_bytes:
+            options.append(f"--row-bytes={row_bytes}")
         output = self._execute(port, [*options, "--histogram=on", "run"], seconds + _GRACE_SECONDS, while_waiting)
         return Report.parse(output)
 
     def _execute(self, port: int, arguments: Sequence[str], timeout: float, while_waiting: Callable[[], None]) -> str:
-        server = ["--mysql-host=127.0.0.1", f"--mysql-port={port}", "--mysql-user=root", f"--mysql-db={DATABASE}"]
-        command = [*self.command, "--db-driver=mysql", *server, *arguments]
+        address = (
+            [f"--mysql-socket={self.socket}"] if self.socket else ["--mysql-host=127.0.0.1", f"--mysql-port={port}"]
+        )
+        server = [*address, "--mysql-user=root", f"--mysql-db={DATABASE}"]
+        command = [*self.command, self.script, "--db-driver=mysql", *server, *arguments]
         deadline = time.monotonic() + timeout
         with tempfile.TemporaryFile("w+", errors="replace") as log:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)

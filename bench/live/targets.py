@@ -6,7 +6,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from bench.live.cases import FILTERS, FLOOR, GROUP_REPLICATION, LAG_RATE, MANY_READERS, ONE_NODE, THREE_NODES, Table
+from bench.live.cases import (
+    FILTERS,
+    FLOOR,
+    GROUP_REPLICATION,
+    LAG_RATE,
+    MANY_READERS,
+    ONE_NODE,
+    SMALL_ROW,
+    THREE_NODES,
+    Table,
+)
 from bench.live.results import Row
 
 _MIN_RATE_RATIO_BY_CLIENTS: Final = {
@@ -14,7 +24,10 @@ _MIN_RATE_RATIO_BY_CLIENTS: Final = {
     (Table.COMMITS, FLOOR): {1: 0.85, 8: 0.85, 64: 0.85},
     (Table.COMMITS, GROUP_REPLICATION): {1: 0.8, 8: 1.3, 64: 1.6},
 }
+_MIN_REGION_RATIO_SMALL_ROWS: Final = 0.85
+_MIN_REGION_RATIO_LARGE_ROWS: Final = 0.75
 CASES_WITH_TARGETS: Final = {
+    (Table.REGION, FLOOR),
     *_MIN_RATE_RATIO_BY_CLIENTS,
     *((Table.LAG, name) for name in (ONE_NODE, MANY_READERS, FILTERS)),
 }
@@ -48,6 +61,9 @@ def checks(row: Row) -> Iterator[Check]:
         return
     if least := _MIN_RATE_RATIO_BY_CLIENTS.get(case, {}).get(count):
         yield Check(f"commit rate, {row.setup}, clients={count}", f"{ratio:.3f}x", f">= {least:.2f}x", ratio >= least)
+    if case == (Table.REGION, FLOOR):
+        least = _MIN_REGION_RATIO_SMALL_ROWS if row.row_bytes == SMALL_ROW else _MIN_REGION_RATIO_LARGE_ROWS
+        yield Check(f"commit rate, region, clients={row.load}", f"{ratio:.3f}x", f">= {least:.2f}x", ratio >= least)
     if case == (Table.LAG, FILTERS):
         bound = _MAX_LAG_RATIO_WITH_FILTERS
         yield Check(f"median lag, filters, readers={count}", f"{ratio:.2f}x", f"<= {bound:g}x", ratio <= bound)
