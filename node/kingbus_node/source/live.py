@@ -12,7 +12,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from kingbus_node.dbserver.client.link import DumpSocket
 from kingbus_node.source.acknowledger import Acknowledger
@@ -20,6 +20,11 @@ from kingbus_node.source.batch import Batcher
 from kingbus_node.source.entry_builder import Batch
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.store.entry import Entry
+
+LIVE_BYTES: Final = 512 << 10
+"""This many bytes without a pause between two transactions are a backlog or a big transaction, for the reader's thread.
+They are counted across reads, because the socket's buffer may be smaller.
+"""
 
 Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
 """A function that lends a dump to the Raft loop for a `with` block: `cluster.cluster.Cluster.attach_feed`."""
@@ -46,6 +51,7 @@ class LiveIngest:
         self._on_commit = on_commit
         self._returned = returned
         self._buffer = memoryview(bytearray(SCALAR_BYTES))
+        self._burst = 0  # bytes received since the source last paused between two transactions
         self.unparsed = b""
         """The received bytes that are in no batch yet. The reader's thread passes them to the framer."""
         self.handed_back = False
@@ -77,16 +83,15 @@ class LiveIngest:
         return not self.handed_back
 
     def _pull(self, offer: Callable[[Entry], int | None]) -> bool:
-        while count := self._link.receive_into(self._buffer):
-            self.unparsed += self._buffer[:count]
-            if len(self.unparsed) >= SCALAR_BYTES:
-                return False
-            if not self._link.has_next_record():  # whatever arrives from now on ends the loop's next poll
-                break
+        self._receive()
+        if self._burst >= LIVE_BYTES:
+            return False
         taken = self._batcher.take_small(self.unparsed)
         if taken is None:
             return False
         batch, self.unparsed = taken
+        if not self.unparsed:
+            self._burst = 0
         if batch.entries:
             self.unproposed = batch
             index = offer(batch.entries[0])
@@ -95,6 +100,18 @@ class LiveIngest:
             self.unproposed = None
             self._acknowledger.proposed(batch, index)
         return True
+
+    def _receive(self) -> None:
+        """Add the bytes that have arrived to `unparsed`, also if an error follows them."""
+        parts = [self.unparsed]
+        try:
+            while self._burst < LIVE_BYTES and (count := self._link.receive_into(self._buffer)):
+                parts.append(bytes(self._buffer[:count]))
+                self._burst += count
+                if count < len(self._buffer) and not self._link.has_next_record():
+                    break  # whatever arrives from now on ends the loop's next poll
+        finally:
+            self.unparsed = b"".join(parts)
 
     def dropped(self) -> None:
         """Wake the reader's thread: the loop does not use the connection any longer."""

@@ -35,7 +35,9 @@ from kingbus_node.dbserver.client.semisync import PREFIX
 from kingbus_node.util.crc import crc32
 
 SCALAR_BYTES: Final = 64 << 10
-"""The most bytes that are parsed here at once. See docs/reference/performance.md for the measured break-even point."""
+"""Up to this many bytes of small events, this parser is the faster one. See docs/reference/performance.md."""
+SCALAR_EVENTS: Final = 1000
+"""The most events that are parsed here at once. The cost depends on their number, and hardly on their size."""
 
 # Length and sequence, the prefix (status byte, and with semi-sync its magic and flag), then the event header.
 _PLAIN: Final = Struct("<I1sIBIIIH")
@@ -116,6 +118,7 @@ class ScalarParser:
                 prefix not in self._prefixes
                 or flags & _ARTIFICIAL
                 or word & MAX_PACKET != end - at - PACKET_HEADER
+                or len(packets) == SCALAR_EVENTS
                 or size < HEADER_LENGTH + trailer
                 or (log_pos and log_pos != position & 0xFFFFFFFF)  # MariaDB 11.4 writes 0 inside a transaction
             ):

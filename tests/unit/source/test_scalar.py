@@ -21,7 +21,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.dbserver.errors import StreamError
-from kingbus_node.source.scalar import ScalarParser
+from kingbus_node.source.live import LIVE_BYTES
+from kingbus_node.source.scalar import SCALAR_BYTES, SCALAR_EVENTS, ScalarParser
 from kingbus_node.store.entry import encode
 
 REAL_FILES = {Flavor.MYSQL: "mysql-9.7.4-000001", Flavor.MARIADB: "mariadb-10.11.19-000001"}
@@ -54,6 +55,36 @@ def test_small_transactions_take_the_live_path(flavor: Flavor, semi_sync: bool) 
     assert_holds(harness, origin)
     assert harness.live_entries == 19, "all but the first, which comes with the head of the file"
     assert len(harness.acks) == (20 if semi_sync else 0)
+
+
+@FLAVORS
+@pytest.mark.parametrize(
+    ("rows", "row_bytes", "is_live"),
+    [(1, 100_000, True), (50, 8_000, True), (1, LIVE_BYTES + 2 * SCALAR_BYTES, False), (SCALAR_EVENTS, 1, False)],
+)
+def test_live_path_is_limited_by_bytes_and_by_events(flavor: Flavor, rows: int, row_bytes: int, is_live: bool) -> None:
+    origin, harness = SourceModel(flavor), Harness(live=True)
+    origin.write(b"first")
+    for _ in range(6):
+        origin.write(*[bytes(row_bytes)] * rows)
+    sizes, read = one_transaction_at_a_time(origin, semi_sync=True), SCALAR_BYTES - 1
+    pieces = (min(read, size - at) for size in sizes for at in range(0, size, read))
+    harness.session(origin, chunks=pieces, semi_sync=True, wanted=ends_of_transactions(origin))
+    assert_holds(harness, origin)
+    assert harness.live_entries == (6 if is_live else 0)
+    if is_live:  # the bulk path may acknowledge several transactions at once
+        assert len(harness.acks) == 7
+
+
+def test_backlog_leaves_the_live_path_although_each_read_is_small() -> None:
+    """The live path waits for a commit after each read, so it would never catch up with distant followers."""
+    origin, harness = SourceModel(Flavor.MYSQL), Harness(live=True)
+    origin.write(b"first")
+    for _ in range(20):
+        origin.write(bytes(100_000))
+    harness.session(origin, chunks=chain(one_transaction_at_a_time(origin, semi_sync=False)[:1], cycle([30_000])))
+    assert_holds(harness, origin)
+    assert harness.live_entries == LIVE_BYTES // 100_000
 
 
 @pytest.mark.fuzz
