@@ -69,6 +69,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--setups", nargs="+", choices=setups, default=setups, help="default: all of the chosen tables")
     add("--must-reach", action="store_true", help="only the set-ups that have targets")
     add("--clients", nargs="+", type=_positive, metavar="N", help="sysbench clients (default: 1 8 64; gtid-set: 1)")
+    sizes = sorted({case.row_bytes for case in CASES if case.row_bytes})
+    add("--row-bytes", nargs="+", type=int, choices=sizes, default=sizes, help="in the region (default: all)")
     add("--readers", nargs="+", type=_positive, metavar="N", help=f"except in {MANY_READERS} (default: 1 16 100)")
     add("--rate", type=_positive, metavar="N", help=f"commits/s for lag, except in {MANY_READERS} (default: 500)")
     add("--seconds", type=_positive, default=5, metavar="N", help="length of each measurement (default: 5)")
@@ -87,6 +89,8 @@ def _select_cases(options: argparse.Namespace) -> list[Case]:
     selected = []
     for case in CASES:
         if case.table not in options.tables or case.name not in options.setups:
+            continue
+        if case.row_bytes and case.row_bytes not in options.row_bytes:
             continue
         if options.must_reach and (case.table, case.name) not in CASES_WITH_TARGETS:
             continue

@@ -9,11 +9,12 @@ from xml.etree import ElementTree
 
 import pytest
 from bench.live import semi_sync
-from bench.live.cases import Table
+from bench.live.cases import Event, Table
 from bench.live.errors import BenchmarkError
+from bench.live.pauses import first_normal
 from bench.live.plots import collect_series, write_plots
 from bench.live.report import format_report
-from bench.live.results import Measurement, Results, Row
+from bench.live.results import Measurement, Pause, Results, Row
 from bench.live.stream import TransactionIndex, lags_ms
 from bench.live.sysbench import Report
 from bench.live.targets import checks
@@ -144,3 +145,24 @@ def test_repeated_baseline_is_plotted_as_its_median() -> None:
     rows = [replace(commit_row(1, 500), baseline=replace(BASELINE, commits=commits)) for commits in (50, 100, 900)]
     series = collect_series(rows, {"3-nodes": ("Kingbus", "MySQL")})
     assert [(line.points, line.dashed) for line in series] == [([(1, 100.0)], False), ([(1, 20.0)], True)]
+
+
+@pytest.mark.parametrize(
+    ("latencies", "expected"),
+    [
+        pytest.param([1.0] * 100, 0, id="no pause"),
+        pytest.param([1.0] * 20 + [15.0] + [1.0] * 100, 21, id="late pause"),
+        pytest.param([15.0] + [1.0] * 99, None, id="too early to tell"),
+        pytest.param([3.0] * 300, None, id="still slow"),
+    ],
+)
+def test_commits_are_normal_after_the_last_slow_one(latencies: list[float], expected: int | None) -> None:
+    assert first_normal(latencies, usual=1.0) == expected
+
+
+def test_region_targets_depend_on_row_size_and_survive_saving() -> None:
+    rows = [Row(Table.REGION, "floor", 8, 0, replace(BASELINE, commits=2000), BASELINE, size) for size in (200, 20_000)]
+    results = Results({}, rows, [Pause(Event.STARVED, 10.0, 0.4, None)])
+    assert Results.from_json(results.to_json()) == results
+    assert [check.met for row in rows for check in checks(row)] == [False, True]
+    assert "| starved | 10.0 ms | 0.40 s | never |" in " ".join(format_report(results).split())
