@@ -155,6 +155,10 @@ failover: venv servers ## lose sources and leaders under load, look for missing 
 hosts: venv ## follow the README on hosts with systemd and ssh, and inject faults under a client of HAProxy (root only; ARGS="--rounds 50 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.hosts $(ARGS)
 
+.PHONY: leader-changes
+leader-changes: venv servers ## change the cluster's leader 200 times under account changes, DDL and writes (ARGS="--release mariadb-10.11")
+	$(STRESS) -m stress.leader_changes $(ARGS)
+
 .PHONY: quiet
 quiet: venv servers ## run a protected source under load for an hour, with harmless stalls; no client may see an error (JITTER=1 ARGS="--flavor mariadb")
 	$(STRESS) -m stress.quiet $(ARGS)
