@@ -261,3 +261,9 @@ def test_a_long_semi_sync_event_with_a_short_size_field_is_refused() -> None:
 def cycle(portions: Sequence[int]) -> Iterator[int]:
     while True:
         yield from portions
+
+
+def test_append_takes_more_bytes_than_the_buffer_has() -> None:
+    framer, data = Framer(semi_sync=False, buffers=Buffers(4096)), (b"\x04\0\0\0" + bytes(4)) * 100_000
+    framer.append(data)
+    assert framer.buffer[: len(data)] == data

@@ -124,9 +124,11 @@ class Framer:
         return not self._fill and not self._continued and self._end is None
 
     def append(self, data: bytes) -> None:
-        """Add at most `MIN_FREE` bytes that were received elsewhere."""
-        self.free_space()[: len(data)] = data
-        self.received(len(data))
+        """Add bytes that were received elsewhere."""
+        for start in range(0, len(data), MIN_FREE):
+            part = data[start : start + MIN_FREE]
+            self.free_space()[: len(part)] = part
+            self.received(len(part))
 
     def free_space(self) -> memoryview:
         """Return the space to receive into. It is large enough for the rest of the current packet."""
