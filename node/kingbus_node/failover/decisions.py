@@ -133,10 +133,10 @@ def skipping_replicas(seen: Observation) -> list[str]:
     source = seen.status(seen.source)
     return [
         str(endpoint)
-        for endpoint, poll in seen.polls.items()
+        for endpoint in seen.polls
         if endpoint != seen.source
         and source is not None
-        and (status := poll.current) is not None
+        and (status := seen.status(endpoint)) is not None
         and not status.dialect.has_server_uuid
         and status.upstream is not None
         and status.identity.server_id == source.identity.server_id

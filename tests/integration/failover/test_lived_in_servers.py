@@ -138,7 +138,7 @@ def test_rejoin_alone_does_not_clear_a_candidate_that_had_the_server_id_of_the_s
     candidate.sql(f"SET GLOBAL server_id = {source.value('SELECT @@server_id')}")
     wait_until(lambda: stage.name(candidate) in json.loads(log_of(stage))["facts"].get("lack", ()), 60, "the record")
     candidate.sql("SET GLOBAL server_id = 77")
-    with pytest.raises(CommandRefused, match="source's server_id"):  # this polls it again, too
+    with pytest.raises(CommandRefused, match="source's server_id"):
         stage.promote(candidate)
     wait_until(lambda: stage.try_rejoin(candidate), 60, "the rejoin")
     follow_advice(stage, "may lack rows, because it has run with the source's server_id")
