@@ -81,7 +81,6 @@ _QUERY_TIMEOUT: Final = 3.0
 _FIRST_RETRY: Final = 0.1
 _MAX_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
-_RENEW_TIMEOUT: Final = 2.0
 REFUSAL_TIMEOUT: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
 FIRST_EVENT_TIMEOUT: Final = 15.0
@@ -127,6 +126,7 @@ class IngestManager:
         live: LiveConfig,
         log: Log,
         cluster: Cluster,
+        standby: StandbyKeeper,
         lend: Callable[[LeaderTerm, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
     ) -> None:
@@ -139,7 +139,7 @@ class IngestManager:
         self._cluster = cluster
         self._monitor = CommitMonitor(self._source_to_monitor, self._poll_now, lambda: log.state.executed)
         self._marks = DumpMarks(lambda: cluster.members_without(MARKED_DUMPS))
-        self.standby = StandbyKeeper(live, log, lambda: cluster.is_voter)
+        self.standby = standby
         self._takes_over = False  # the next reader directly follows another
         self._tidied: ActiveDump | None = None  # the last dump whose predecessors were ended
         self.metadata = MetadataWriter(log)
@@ -171,12 +171,10 @@ class IngestManager:
     def start(self) -> None:
         self._thread.start()
         self._monitor.start()
-        self.standby.start()
 
     def stop(self, timeout: float = 30.0) -> None:
         """Stop replicating. Complete transactions that were already received are proposed first."""
         self._monitor.stop()
-        self.standby.stop()
         self._thread.stop(timeout)
 
     def await_hand_over(self) -> None:
@@ -451,7 +449,7 @@ class IngestManager:
                 self._changed.notify_all()
             self._probe = recorder, probe
             self._wait_while_current(leader_term, config, metadata)
-            self._takes_over = self._restarts_at_once(reader, leader_term) and self.standby.renew(_RENEW_TIMEOUT)
+            self._takes_over = self._restarts_at_once(reader, leader_term) and self.standby.renew()
         finally:
             self._probe = None
             poll.stop()

@@ -10,7 +10,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -37,6 +37,7 @@ logger = logging.getLogger(__name__)
 RENEW_AFTER: Final = 30.0  # seconds, like all below
 _INTERVAL: Final = 0.25
 _PING_TIMEOUT: Final = 0.5
+_OPEN_TIMEOUT: Final = 2.0
 _MAX_RETRY: Final = 4.0
 _WARN_AFTER: Final = 30.0
 _ACCOUNT_IS_FULL: Final = (ER.TOO_MANY_USER_CONNECTIONS, ER.USER_LIMIT_REACHED)
@@ -53,10 +54,11 @@ class _Target(NamedTuple):
 class StandbyKeeper:
     """A thread that keeps this node's standby session. Call `start` and `stop` once each; the rest is thread-safe."""
 
-    def __init__(self, live: LiveConfig, log: Log, is_voter: Callable[[], bool]) -> None:
+    def __init__(self, live: LiveConfig, log: Log) -> None:
         self._live = live
         self._log = log
-        self._is_voter = is_voter
+        self.is_voter: Callable[[], bool] = lambda: True
+        """The node sets this once Raft runs."""
         self._lock = threading.Lock()
         self._session: StandbySession | None = None
         self._target: _Target | None = None
@@ -68,7 +70,10 @@ class StandbyKeeper:
         self._interrupter = Interrupter()
 
     def start(self) -> None:
+        """Start, and wait briefly for the first session. A restarted node may become the leader at once."""
+        self._request = request = Future[bool]()
         threading.Thread(target=self._run, name="standby-keeper", daemon=True).start()
+        wait([request], _OPEN_TIMEOUT)
 
     def stop(self) -> None:
         """Close the session. Does not wait for a source that hangs."""
@@ -105,11 +110,11 @@ class StandbyKeeper:
             session = self._session
             return session is not None and not session.reserves_threads and session.connection.ping(_PING_TIMEOUT)
 
-    def renew(self, timeout: float) -> bool:
-        """Open a session with the current settings, and return whether that succeeded within `timeout` seconds."""
+    def renew(self) -> bool:
+        """Open a session with the current settings, and return whether that succeeded soon enough."""
         self._request = request = Future[bool]()
         try:
-            return self._wanted() is not None and request.result(timeout)
+            return self._wanted() is not None and request.result(_OPEN_TIMEOUT)
         except TimeoutError:
             return False
 
@@ -146,7 +151,7 @@ class StandbyKeeper:
         connect = partial(self._connect, settings.endpoints[self._endpoint % len(settings.endpoints)], settings)
         try:
             session = StandbySession.open(
-                connect, settings, target.replica, HEARTBEAT, target.source.key, self._session
+                connect, settings, target.replica, HEARTBEAT, self._log.state.metadata, self._session
             )
         finally:
             self._interrupter.close()
@@ -184,7 +189,7 @@ class StandbyKeeper:
     def _wanted(self) -> _Target | None:
         config, state = self._live.current, self._log.state
         metadata = state.metadata
-        if source_identity(state) is None or metadata.source.clusters or not self._is_voter():
+        if source_identity(state) is None or metadata.source.clusters or not self.is_voter():
             return None
         settings = effective_settings(config, metadata)
         if not _acknowledges(settings, metadata):

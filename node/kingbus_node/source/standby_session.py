@@ -27,12 +27,13 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.reserved_connection import is_reserved_in_use
-from kingbus_node.dbserver.semi_sync_dumps import mark_dump
+from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas, mark_dump
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, refusing_bad_replies
 from kingbus_node.source.errors import OtherServer
-from kingbus_node.source.other_replicas import lock_group
+from kingbus_node.source.other_replicas import lock_group, may_stop_acknowledging
 from kingbus_node.source.resume import read_last_file
 from kingbus_node.store.log import Log
+from kingbus_node.store.metadata import Metadata
 
 SPARE_CONNECTIONS: Final = 4
 """How many of an account's connections standby sessions leave to the dump, the polls and commands."""
@@ -59,10 +60,11 @@ class StandbySession:
         settings: SourceSettings,
         replica: ReplicaIdentity,
         heartbeat: float,
-        identity: str,
+        metadata: Metadata,
         replaces: Self | None,
     ) -> Self:
-        """Log in to the server `identity`, and check it as for a dump. The caller closes `replaces` afterwards."""
+        """Log in to the log's source, and check it as for a dump. The caller closes `replaces` afterwards."""
+        identity = metadata.source.key
 
         def log_in() -> ServerConnection:
             connection = stack.enter_context(closing(connect()))
@@ -78,6 +80,10 @@ class StandbySession:
                 raise Disconnected("the source has semi-sync off")
             session = cls(connection, settings, replica, info)
             with refusing_bad_replies(connection):
+                if may_stop_acknowledging(settings) and enough_other_replicas(
+                    connection, replica.uuid, all_marked=metadata.marked_dumps
+                ):
+                    raise Refused("the source has other semi-sync replicas")
                 if info.dialect.is_mariadb and read_variable(connection, "thread_handling") == "pool-of-threads":
                     session.checker = log_in()
                 _check_room(connection, 0 if replaces is None else len(replaces.connections))

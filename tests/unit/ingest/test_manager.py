@@ -25,6 +25,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.source_probe import SourceProbe
+from kingbus_node.ingest.standby_keeper import StandbyKeeper
 from kingbus_node.raft.errors import (
     ConsensusError,
     NotLeaderError,
@@ -43,7 +44,6 @@ class MemoryCluster(MemoryLog):
     def __init__(self) -> None:
         super().__init__()
         self.cluster_id = "a-cluster"
-        self.is_voter = True
         self.members_without = lambda _feature: []
         self.current: FakeLeaderTerm | None = None
         self.listeners: list[TermListener] = []
@@ -111,7 +111,7 @@ class Setup:
             }
         )
         self.live = LiveConfig(self.config)
-        self.manager = IngestManager(self.live, self.cluster, self.cluster)
+        self.manager = IngestManager(self.live, self.cluster, self.cluster, StandbyKeeper(self.live, self.cluster))
         self.cluster.add_commit_listener(self.manager.committed)
         self.cluster.listeners.append(self.manager.set_leader_term)
         self.manager.start()
@@ -485,7 +485,7 @@ def test_failure_at_any_step_leaks_no_reader_thread(
 
 def test_reader_is_notified_only_of_commits_in_its_leader_term(setup: Setup) -> None:
     """The indexes of its last entries may now hold another leader's entries."""
-    manager, notified = IngestManager(setup.live, setup.cluster, setup.cluster), list[int]()
+    manager, notified = IngestManager(setup.live, setup.cluster, setup.cluster, setup.manager.standby), list[int]()
     reader: Any = SimpleNamespace(committed=notified.append)
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
     manager._reading = SimpleNamespace(reader=reader, leader_term=first)
