@@ -7,7 +7,6 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -20,7 +19,6 @@ from unit.source.source_model import SourceModel
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.framing import Framer
 from kingbus_node.dbserver.client.link import DumpSocket
 from kingbus_node.dbserver.client.requests import semi_sync_ack
@@ -402,7 +400,7 @@ def test_next_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) -> No
 
 
 def test_stop_does_not_wait_for_unresponsive_source(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ServerConnection, "open", staticmethod(partial(ServerConnection.open, timeout=300.0)))
+    monkeypatch.setattr("kingbus_node.source.connector.CONNECT_TIMEOUT", 300.0)
     setup.source.mute = True
     reader = setup.started()
     wait_until(lambda: len(setup.source._connections) > 0, 60, "a connection", interval=0.002)
