@@ -89,6 +89,7 @@ def main() -> None:
         testbed.wait_protected()
         wait_caught_up(source, former)
         log_starts = {node: node.log.stat().st_size for node in testbed.cluster.nodes}
+        term = testbed.cluster.wait_leader().local_status().term
         log(f"{args.minutes:g} minutes on {release}")
         stopping, states = threading.Event(), Counter[str]()
         stalls = HarmlessStalls(source, former, args.stall_seconds, args.commit_megabytes)
@@ -120,10 +121,11 @@ def main() -> None:
             for match in _ACCUSATION.finditer(node.log.read_bytes()[start:].decode(errors="replace"))
         ]
         assert not accusations, "\n".join(accusations)
+        assert testbed.cluster.wait_leader().local_status().term == term, "the cluster has changed its leader"
         assert testbed.source() is source, f"the source was replaced: {testbed.view()}"
         wait_caught_up(source, former)
         assert [server.value(f"SELECT COUNT(*) FROM {TABLE}") for server in (source, former)] == [commits, commits]
-        log(f"no client saw an error in {commits} commits, the route stayed, and no server was fenced or suspected")
+        log(f"no client saw an error in {commits} commits, leader and route stayed, and no server was suspected")
 
 
 if __name__ == "__main__":
