@@ -39,8 +39,8 @@ _HANG_ADVICE: Final = "Restore a majority, or see docs/tasks/take-writes-without
 _BLOCKED_LOGINS: Final = Finding(
     "waiting commits may be blocking logins to the source",
     "it accepts connections but does not answer, as when CREATE USER or GRANT waits for this cluster",
-    "On MySQL, run `SET GLOBAL rpl_semi_sync_source_enabled = OFF` in an administrator's session that is still open. "
-    "For other ways, see docs/reference/sources.md#if-the-source-is-blocked",
+    "To keep a MySQL source instead of failing over, run `SET GLOBAL rpl_semi_sync_source_enabled = OFF` in an "
+    "administrator's session that is still open. See docs/reference/sources.md#if-the-source-is-blocked",
 )
 
 
@@ -180,7 +180,9 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     elif source.state != "connected":
         summary = f"cannot replicate from {name}" if source.state == "refused" else f"{name} is unreachable"
         yield Finding(summary, str(source.error), _source_advice(status))
-        if source.cause == Cause.SESSIONS_BLOCKED:
+        # A failover would lose the commits that this advice lets return without an acknowledgement.
+        is_being_replaced = status.next_failover is not None and status.next_failover.state != "blocked"
+        if source.cause == Cause.SESSIONS_BLOCKED and not is_being_replaced:
             yield _BLOCKED_LOGINS
     elif source.doubt:
         yield Finding(f"replication from {name} may have stopped", source.doubt)

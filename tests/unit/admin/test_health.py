@@ -11,7 +11,7 @@ from unit.admin.fakes import STATUS
 from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
 from kingbus_node.admin.peers import merge_status
 from kingbus_node.api.cluster import ConfigStatus, CopyProgress, Member, Status
-from kingbus_node.api.failover import Protection, ServerHealth
+from kingbus_node.api.failover import NextFailover, Protection, ServerHealth
 from kingbus_node.api.source import Source, SourceRetention, WaitsFor
 from kingbus_node.dbserver.errors import Cause
 from kingbus_node.failover.outlook import BEHIND
@@ -327,3 +327,12 @@ def test_summary_names_the_cause_of_waiting_commits_if_it_is_known(status, summa
 
 def test_node_is_not_said_to_have_stopped_serving_while_its_read_lease_lasts():
     assert assess(replace(FOLLOWER, quorum=False, ready=True)).summary == "node-2: no quorum"
+
+
+@pytest.mark.parametrize(
+    ("failover", "is_advised"), [(None, True), ("blocked", True), ("waiting", False), ("running", False)]
+)
+def test_turning_semi_sync_off_is_not_advised_for_a_source_that_is_being_replaced(failover, is_advised):
+    source = replace(REFUSED, state="connecting", cause=Cause.SESSIONS_BLOCKED)
+    status = replace(HEALTHY, source=source, next_failover=failover and NextFailover(failover, "the outlook"))
+    assert ("SET GLOBAL rpl_semi_sync_source_enabled = OFF" in assess(status).text) is is_advised
