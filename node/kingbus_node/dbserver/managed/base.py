@@ -32,6 +32,7 @@ from kingbus_node.dbserver.managed.requirements import (
 )
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.dbserver.managed.variable_origins import OriginReader
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import wait_until
@@ -79,6 +80,7 @@ class ManagedServer(ABC):
         self.dialect = server.dialect
         self._reconnect = reconnect
         self._old_plugin = old_plugin
+        self._origins = OriginReader()
 
     def close(self) -> None:
         self._server.close()
@@ -144,7 +146,7 @@ class ManagedServer(ABC):
 
     def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state: see `poll_server`."""
-        return poll_server(self._server, self.cluster, is_routine=is_routine)
+        return poll_server(self._server, self.cluster, self._origins, is_routine=is_routine)
 
     def upstream(self) -> Upstream | None:
         return read_upstream(self._server)

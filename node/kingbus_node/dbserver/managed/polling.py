@@ -35,6 +35,7 @@ from kingbus_node.dbserver.managed.requirements import (
 )
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream, retries_briefly, upstream_of
+from kingbus_node.dbserver.managed.variable_origins import MODE_VARIABLES, OriginReader, Origins
 from kingbus_node.dbserver.markers import has_unfinished_work, is_held_by_command, read_marks
 from kingbus_node.dbserver.queries import Queries
 
@@ -50,12 +51,15 @@ wraps around if the clock is set to before the start, which the cast undoes.
 _POLLED_VARIABLES: Final = (
     *("server_id", "server_uuid", "max_connections", "event_scheduler", "persisted_globals_load", DRAIN_VARIABLE),
     *ACCESS_VARIABLES,
+    *MODE_VARIABLES,
     *SEMI_SYNC_VARIABLES,
     *JUDGED_VARIABLES,
 )
 
 
-def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) -> PolledServer:
+def poll_server(
+    server: Queries, cluster: ClusterIdentity, origin_reader: OriginReader, *, is_routine: bool
+) -> PolledServer:
     """Read a server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
     dialect = server.dialect
     refuse_member(read_group(server))  # it may have joined since the login
@@ -63,7 +67,9 @@ def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) 
     status = read_status(server, ("threads_connected", "uptime", *SEMI_SYNC_STATUS))
     access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
-    mode_changed, starts_fenced = _startup_state(server, variables, access)
+    boot = _read_boot(server)
+    origins = origin_reader.read(server, boot, variables) if dialect.has_set_persist else None
+    mode_changed, starts_fenced = _startup_state(server, variables, access, origins)
     blockers = tuple(promotion_blockers(dialect, variables, semi_sync, read_grants(server)))
     # MySQL (seen on 8.4.2) crashes if its list of sources is read while a dump has dropped that table. A server
     # that is being loaded is not a replica, and gets its GTIDs from Kingbus only afterwards.
@@ -74,7 +80,6 @@ def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) 
     disabled_events = _disabled_events(server)
     # Read the GTIDs after the other state, so that they include every commit made before the semi-sync state was read.
     gtids = read_gtids(server)
-    boot = _read_boot(server)
     return PolledServer(
         dialect=dialect,
         identity=ServerIdentity.of(variables),
@@ -97,7 +102,7 @@ def poll_server(server: Queries, cluster: ClusterIdentity, *, is_routine: bool) 
         binlog_filters=(),
         backup="" if upstream is None else _describe_backup(server),
         stopping="" if upstream is None else describe_running_stop(server, cluster),
-        unproven_boot=boot if _may_ignore_files(server) else None,
+        unproven_boot=None if origins is None or origins.reads_files else boot,
         boot=boot,
         uptime=int(status["uptime"]),
         is_drained=is_drained(variables),
@@ -161,16 +166,14 @@ def _describe_backup(server: Queries) -> str:
     return holder and f"cannot stop replication while {holder} holds LOCK INSTANCE FOR BACKUP: end the backup first"
 
 
-def _startup_state(server: Queries, variables: Variables, access: Access) -> tuple[bool, bool | None]:
+def _startup_state(
+    server: Queries, variables: Variables, access: Access, origins: Origins | None
+) -> tuple[bool, bool | None]:
     """Return whether the access mode has changed since startup, and whether the server starts fenced (or None)."""
-    if server.dialect.has_set_persist:
+    if origins is not None:
         persisted = read_persisted(server)
         fenced = all(persisted.get(name) == "ON" for name in ("super_read_only", "offline_mode"))
-        changed = server.required_value(
-            "SELECT COUNT(*) FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'DYNAMIC' "
-            "AND VARIABLE_NAME IN ('read_only', 'super_read_only', 'offline_mode')"
-        )
-        return changed != "0", fenced and variables.get("persisted_globals_load") == "ON"
+        return origins.mode_changed, fenced and variables.get("persisted_globals_load") == "ON"
     changed = server.required_value(
         "SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES "
         "WHERE VARIABLE_NAME IN ('READ_ONLY', 'INIT_CONNECT') AND GLOBAL_VALUE_ORIGIN = 'SQL'"
@@ -183,13 +186,3 @@ def _startup_state(server: Queries, variables: Variables, access: Access) -> tup
 def _read_boot(server: Queries) -> int:
     query = BOOT_TIME.replace("performance_schema", "information_schema") if server.dialect.is_mariadb else BOOT_TIME
     return int(server.required_value(query))
-
-
-def _may_ignore_files(server: Queries) -> bool:
-    if not server.dialect.has_set_persist:
-        return False
-    from_files = server.required_value(
-        "SELECT COUNT(*) FROM performance_schema.variables_info "
-        "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE', 'DYNAMIC')"
-    )
-    return from_files == "0"
