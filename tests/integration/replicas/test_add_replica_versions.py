@@ -50,7 +50,7 @@ def test_newer_server_is_refused_unchanged(shop: Shop, pool: Pool) -> None:
 
     run(*dump, "--single-transaction", "--skip-triggers", "--databases", "shop", f"--result-file={file}")
     path = f"{server.binaries.dump.parent}:{os.environ['PATH']}"  # a 5.7 client with yaSSL cannot log in there
-    run(*shop.command(server, "--backup", str(file)), env=shop.environment | {"PATH": path})
+    run(*shop.command(server, "--backup", str(file), "--accept-differences"), env=shop.environment | {"PATH": path})
     assert server.sql("SELECT * FROM shop.orders") == shop.source.sql("SELECT * FROM shop.orders")
 
 

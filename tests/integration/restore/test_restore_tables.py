@@ -41,6 +41,7 @@ BEFORE_BACKUP = (
     "INSERT INTO items VALUES (1, 1), (2, 2)",
     *(f"INSERT INTO {name} VALUES (7)" for name in ("stock", "staged", "other.prices", "other.secret")),
 )
+CREATE_SELECT = "CREATE TABLE selected SELECT id FROM customers"
 AFTER_BACKUP = (
     "USE shop",
     "DROP USER app",
@@ -62,7 +63,7 @@ AFTER_BACKUP = (
     "RENAME TABLE other.seen TO other.unseen",
     "CREATE TABLE fresh LIKE other.secret",
     "INSERT INTO fresh SELECT id + 1 FROM other.secret",
-    "CREATE TABLE selected SELECT id FROM customers",
+    CREATE_SELECT,
     "ALTER TABLE parted EXCHANGE PARTITION p WITH TABLE staged",
     "SET binlog_format = STATEMENT",
     "INSERT INTO logged VALUES (1), (2)",
@@ -93,7 +94,10 @@ class DroppedShop(ArchivedSource):
         options = ["--master-data", "--gtid"] if source.flavor is Flavor.MARIADB else []
         options += ["--all-databases", "--single-transaction", "--routines", "--events", f"--result-file={self.file}"]
         run(source.binaries.dump, "--no-defaults", "-h127.0.0.1", f"-P{source.port}", "-uroot", *options)
-        source.sql(*AFTER_BACKUP)
+        changes = list(AFTER_BACKUP)
+        if source.binaries.release.is_mysql_5:  # with GTIDs, it refuses CREATE TABLE … SELECT
+            changes[changes.index(CREATE_SELECT)] = "CREATE TABLE selected LIKE customers"
+        source.sql(*changes)
         source.sql(*(SEQUENCE[-1:] if self.has_sequences else ()))
         self.before, self.gtids_before = user_tables(source), executed_gtids(source)
         source.sql("TRUNCATE shop.stock")
