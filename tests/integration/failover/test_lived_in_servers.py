@@ -89,8 +89,9 @@ def test_xa_and_import_survive_promotions(begin, mysql):
     wait_until(lambda: first.value("SELECT @@offline_mode") == 0, 60, "the fence to end")
 
     import_dump(second, 1)
-    with supervised(first):
-        follow_advice(stage, "has missed an import")
+    follow_advice(stage, "has missed an import")
+    # The promotion has persisted a variable of InnoDB, so installing the clone plugin could have hung the source.
+    assert not second.sql("SHOW VARIABLES LIKE 'clone%'")
     stage.wait_protected()
     assert stage.promote(first)["warnings"] == []
     stage.wait_protected()

@@ -31,7 +31,7 @@ from kingbus_node.jobs.copies.load import LOAD_LOCK, end_earlier_load
 from kingbus_node.jobs.copies.own_accounts import put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import install_again, option_unknown_after_clone
 from kingbus_node.jobs.copies.own_parts import OwnParts
-from kingbus_node.jobs.copies.plugins import install_plugin, loaded_plugins
+from kingbus_node.jobs.copies.plugins import install_plugin, loaded_plugins, warn_of_install_risk
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.copies.stored_clone import read_donor
 from kingbus_node.source.abandoned import with_abandoned
@@ -224,6 +224,7 @@ def put_back(recipient: DbaSession, own: OwnParts | None, report: FillReport) ->
 
 def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str]) -> bool:
     donor.take_on(Job.CLONE)
+    warn_of_install_risk(donor, _PLUGIN[0])
     _install(donor)
     _install(recipient)
     login = donor.login

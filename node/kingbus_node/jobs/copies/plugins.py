@@ -7,14 +7,38 @@ from typing import Final
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.facts.variables import read_persisted
 
 _SEMI_SYNC: Final = {"rpl_semi_sync_source": "semisync_source.so", "rpl_semi_sync_master": "semisync_master.so"}
 """The source's side of semi-sync, under its name since 8.0.26 and its older one. They exclude each other."""
+_CORE_PREFIXES: Final = {"binlog", "performance_schema"}  # variables with these plugins' names are the server's own
 
 
 def loaded_plugins(session: DbaSession) -> set[str]:
     query = "SELECT PLUGIN_NAME FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'"
     return {str(name) for (name,) in session.query(query)}
+
+
+def install_risk(session: DbaSession, name: str) -> str:
+    """Return why loading a plugin could hang a server that has clients, or ''.
+
+    INSTALL PLUGIN applies the persisted variables of all plugins again, InnoDB's too. Meanwhile it takes two mutexes in
+    the opposite order to a new connection (seen on 8.4.2).
+    """
+    loaded = {plugin.lower() for plugin in loaded_plugins(session)}
+    if name in loaded:
+        return ""
+    prefixes = tuple(f"{plugin}_" for plugin in loaded - _CORE_PREFIXES)
+    variable = min((one for one in read_persisted(session) if one.startswith(prefixes) or "." in one), default="")
+    return variable and (
+        f"installing the plugin {name} could hang {session.address} if a client connects at that moment, because "
+        f"{variable} was set with SET PERSIST. To be safe, load the plugin with plugin-load-add in my.cnf"
+    )
+
+
+def warn_of_install_risk(session: DbaSession, name: str) -> None:
+    if risk := install_risk(session, name):
+        session.observer.note(f"Warning: {risk}.")
 
 
 def install_plugin(session: DbaSession, name: str, library: str) -> None:

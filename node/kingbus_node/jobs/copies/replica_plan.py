@@ -43,6 +43,7 @@ from kingbus_node.jobs.copies.physical_copy import (
     check_physical_copy,
     not_empty_error,
 )
+from kingbus_node.jobs.copies.plugins import install_risk
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -120,17 +121,22 @@ def plan_replica(
     position, at = check_donor(donor, session, cluster)
     check_replica_time_zone(session, cluster, position, at)
     record = next_record(str(options.donor))
-    obstacle = ""
-    if options.method != "dump":
-        obstacle = clone_obstacle(donor, session) if at is None else "the source has no GTIDs"
-    if options.method != "dump" and not obstacle:
-        return ReplicaPlan(record, position, donor=donor, clones=donor)
-    if options.method == "clone":
-        raise OperationError(f"cannot clone {options.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
-    find_client(session)
-    why_not_clone = "" if session.dialect.is_mariadb else obstacle  # nobody expects a clone of MariaDB
-    streamed = StreamedDump(donor, cluster, by_position=at is not None, connections=options.connections)
-    return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
+
+    def plan_dump(why_not_clone: str) -> ReplicaPlan:
+        find_client(session)
+        streamed = StreamedDump(donor, cluster, by_position=at is not None, connections=options.connections)
+        return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
+
+    if options.method == "dump":
+        return plan_dump("")
+    if obstacle := clone_obstacle(donor, session) if at is None else "the source has no GTIDs":
+        if options.method == "clone":
+            raise OperationError(f"cannot clone {options.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
+        return plan_dump("" if session.dialect.is_mariadb else obstacle)  # nobody expects a clone of MariaDB
+    if options.method != "clone" and (risk := install_risk(donor, "clone")):
+        with contextlib.suppress(OperationError):  # if only a clone is possible, that warns of the risk
+            return plan_dump(risk)
+    return ReplicaPlan(record, position, donor=donor, clones=donor)
 
 
 def _plan_physical_copy(

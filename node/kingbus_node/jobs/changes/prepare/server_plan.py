@@ -18,7 +18,7 @@ from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
 from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_sessions
 from kingbus_node.dbserver.facts.variables import read_persisted, read_set_since_start, read_variables
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC_LIBRARY, SEMI_SYNC_PLUGIN
-from kingbus_node.jobs.copies.plugins import install_plugin
+from kingbus_node.jobs.copies.plugins import install_plugin, warn_of_install_risk
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
 _NET_TIMEOUT: Final = 10
@@ -148,6 +148,7 @@ class ServerPlan:
         return f"{SEMI_SYNC}enabled" in self.variables
 
     def install_semi_sync(self) -> None:
+        warn_of_install_risk(self.session, SEMI_SYNC_PLUGIN)
         install_plugin(self.session, SEMI_SYNC_PLUGIN, SEMI_SYNC_LIBRARY)
         self.session.run(f"SET GLOBAL {SEMI_SYNC}enabled = OFF")  # an option with the prefix loose- may have set it
 
