@@ -185,6 +185,13 @@ def configured_filters(session: DbaSession, variables: Mapping[str, str]) -> lis
     return list(dict.fromkeys(found))
 
 
+def remove_filter_probe(session: DbaSession) -> None:
+    """Delete the channel that a command has left behind if it was killed in `configured_filters`."""
+    probe = ReplicaChannel(session)
+    if (status := probe.status()) is not None and status.address == session.address:
+        probe.remove()
+
+
 def _statement_name(dialect: Dialect, *, default: bool) -> str | None:
     """Return how statements name the channel: see `Dialect.change_source`."""
     if not dialect.has_channel_filters:  # MySQL 5.7 has only the default channel, unless it keeps its state in tables

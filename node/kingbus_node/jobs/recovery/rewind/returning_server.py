@@ -11,6 +11,7 @@ from kingbus_node.api.failover import RejoinCheck
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON
 from kingbus_node.dbserver.comparison.rewinding import LogHistory, is_same
+from kingbus_node.dbserver.dba.channel import remove_filter_probe
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -75,6 +76,8 @@ class ReturningServer:
         self._accounts: frozenset[str] = frozenset()
         self.inspect()  # before the lock, which would block the promotion of a server that is refused
         session.lock_for_changes()
+        if session.job.changes_server:
+            remove_filter_probe(session)
         self.inspect()  # any promotion that this misses sees the lock
         if role := self._role():
             raise OperationError(f"{self.address} {role}", Reason.IN_USE)
