@@ -105,7 +105,7 @@ class Connector:
         """Request a dump. The log must have no open transaction and no uncommitted entry. Raises ServerError.
 
         A reader that takes over starts on the standby session. Once a dump has ended, something may have changed, so
-        the next one logs in anew. It uses the standby session only if waiting commits seem to block that login.
+        the next one logs in again. It uses the standby session only if waiting commits seem to block that login.
         """
         takes_over, self._takes_over = self._takes_over, False
         if takes_over and (opened := self._open_on_standby(endpoint)):
@@ -113,7 +113,7 @@ class Connector:
         timeout = _PATIENCE if self.has_standby and not self._has_timed_out else CONNECT_TIMEOUT
         self._has_timed_out = False
         try:
-            return self._open_anew(endpoint, timeout)
+            return self._open_with_login(endpoint, timeout)
         except Unanswered:
             self._has_timed_out = True  # the source may just be slow
             if opened := self._open_on_standby(endpoint):
@@ -153,7 +153,7 @@ class Connector:
         logger.info("source %s: continuing on the standby session", endpoint)
         return OpenedDump(link, info, plan, changes)
 
-    def _open_anew(self, endpoint: Address, timeout: float) -> OpenedDump:
+    def _open_with_login(self, endpoint: Address, timeout: float) -> OpenedDump:
         context, settings, log = self._context, self._settings, self._log
         with closing(self._log_in(endpoint, timeout)) as connection:
             if (wanted := next(self._wanted, None)) and wanted != read_identity(connection).key:

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Final
 
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.facts.variables import read_variable
+from kingbus_node.dbserver.facts.variables import read_status_like, read_variable
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
 
@@ -90,7 +90,7 @@ def _read_galera_status(server: Queries) -> Mapping[str, str]:
     # LIKE, because the server may be a Kingbus node of an earlier release. A node has its source's variables, so those
     # would not tell.
     try:
-        return {str(row[0]).lower(): row[1] or "" for row in server.query("SHOW GLOBAL STATUS LIKE 'wsrep%'")}
+        return read_status_like(server, "wsrep%")
     except QueryError as error:
         if error.code in _UNKNOWN_STATEMENT:
             return {}
