@@ -12,6 +12,7 @@ import pytest
 from support.paths import ROOT
 
 QUICK = ROOT / "tests" / "quick.txt"
+LONG_TIMEOUT = 900
 
 
 def pytest_addoption(parser):
@@ -61,6 +62,10 @@ def pytest_ignore_collect(collection_path, config):
 def pytest_collection_modifyitems(config, items):
     part = config.getoption("--part")
     deselected = _long_tests(items) if part or config.getoption("--slice") else set()
+    if config.getoption("--timeout") is None:
+        for item in items:
+            if item.get_closest_marker("long") is not None and item.get_closest_marker("timeout") is None:
+                item.add_marker(pytest.mark.timeout(LONG_TIMEOUT))
     if not config.getoption("--on-request"):
         deselected |= {item for item in items if item.get_closest_marker("on_request") is not None}
     if part:

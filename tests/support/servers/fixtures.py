@@ -11,6 +11,7 @@ from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
+import pymysql
 import pytest
 
 from kingbus_node.binlog.constants import Flavor
@@ -112,7 +113,10 @@ class Pool:
         return proxy
 
     def logs(self) -> Iterator[tuple[str, str]]:
-        """Yield a title and the end of the log for each server and node."""
+        """Yield a title and a text: first for what each running server is doing, then for the end of each log."""
+        for server in self._servers:
+            if server.running:
+                yield f"busy sessions of {server!r}", _busy_sessions(server)
         for server in self._servers:
             yield f"log of {server!r}", server.log_tail()
         for node in self._nodes:
@@ -125,6 +129,18 @@ class Pool:
             proxy.close()
         for server in self._servers:
             server.kill()
+
+
+def _busy_sessions(server: Server) -> str:
+    """A server that hangs logs nothing, so only asking it shows that."""
+    options = {"connect_timeout": 5, "read_timeout": 5, "ssl_disabled": True}
+    try:
+        with pymysql.connect(host="127.0.0.1", port=server.port, user="root", **options) as connection:
+            cursor = connection.cursor()
+            cursor.execute("SHOW PROCESSLIST")
+            return "\n".join(str(row) for row in cursor if row[7] not in (None, "SHOW PROCESSLIST")) or "none"
+    except (pymysql.MySQLError, OSError) as error:
+        return f"cannot be listed: {error}"
 
 
 @pytest.hookimpl(tryfirst=True)
