@@ -65,9 +65,10 @@ def test_servers_are_named_as_pods_know_them(pool, tmp_path: Path, monkeypatch):
 
     wait_until(lambda: plugin("wait source --timeout 1s", check=False).returncode == 0, 120, "the node to start")
     options = f"mysql-1.mysql --from mysql-0.mysql --user {REPLICATION_USER} --password-file password"
-    script = plugin(f"replicas add {options} --dry-run").stdout
+    script = plugin(f"replicas add {options} --method clone --dry-run").stdout
     assert "SOURCE_HOST = 'orders-replicas.shop.svc', SOURCE_PORT = 3307" in script
     assert "'mysql-0.mysql':3306" in script  # the donor of the clone
+    assert "Warning: installing the plugin clone" in script  # `prepare` has persisted a variable of InnoDB
     assert "127.0.0.1" not in script
 
     options += f" --method dump --node 127.0.0.1:{node.port}"  # in place of the Service, which does not exist here
