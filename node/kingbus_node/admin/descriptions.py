@@ -45,7 +45,7 @@ SCHEMAS: Final[Mapping[str, str]] = {
     "Protection": "Whether the source could fail now without losing a commit, and a candidate could replace it.",
     "RejoinCheck": "What the cluster knows about a server that may be rewound or rebuilt.",
     "SavedErrant": "A file of errant transactions, which an automatic rewind saved before it undid them.",
-    "ServerHealth": "The state of a managed server: the source or a candidate.",
+    "ServerHealth": "The state of a managed server: the source, a candidate or a read replica.",
     "Source": "The state of replication from the source.",
     "SourceDetails": "The source's settings and replication status.",
     "SourceSettings": "The source settings that are stored in the cluster. See `source` in the configuration.",
@@ -102,7 +102,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "is unreachable.",
     },
     "ConfigStatus": {
-        "servers": "The servers in `source.endpoints` and `source.failover.candidates`, as in effect.",
+        "servers": "The servers in `source.endpoints` and under `source.failover`, as in effect.",
         "failover": "The `source.failover.mode` in effect.",
         "needs_restart": "The keys whose values in the file take effect only when the node restarts.",
         "error": "Why the node has refused its changed file, and keeps the previous settings; empty if it has not.",
@@ -311,13 +311,18 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "behind": "Whether a replica has not yet applied a transaction that the log had 10 s ago. It can still be "
         "promoted.",
         "server": "The server's address.",
-        "role": "A former source is a candidate too.",
+        "role": "A former source is a candidate too. For a read replica, see `reads_only`.",
         "state": "`detached`: neither the source nor a replica. `refused`: it runs, but cannot be polled. `unknown`: "
         "the leader has not polled it yet.",
         "error": "Why it cannot be polled; empty if it can.",
         "errant_gtids": "Its transactions that are not in the log; empty if there are none, or if it cannot be polled.",
         "obstacle": "Why a candidate that is `up` cannot be promoted, or why one that is `detached` cannot simply "
         "rejoin; otherwise empty.",
+        "applied_lag_seconds": "How long the log has had the oldest transaction that this server has not applied, as "
+        "far as this leader has seen. Null for the source, and for a server that is no replica or cannot be polled.",
+        "takes_reads": "Whether the address for reads leads to it.",
+        "read_obstacle": "Why a server other than the source takes no reads; otherwise empty.",
+        "reads_only": "Whether it is listed in `source.failover.read_replicas`, so that it is never promoted.",
     },
     "Serving": {
         "nodes": "The HOST:PORT at which replicas reach each node, where it is known. Nodes that are up come first.",

@@ -53,6 +53,10 @@ class ServerHealth:
     rejoin: AutomaticRejoin | None = None
     restarts: int = 0
     compared_at: int | None = None
+    applied_lag_seconds: float | None = None
+    takes_reads: bool = False
+    read_obstacle: str = ""
+    reads_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)
