@@ -17,6 +17,7 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE
 from kingbus_node.cli.typed import remember_words
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
+from kingbus_node.util.system import is_linux, needs_linux
 
 _MODULES: Final = {
     "archive": "archive",
@@ -85,6 +86,11 @@ def _keep_whole_summaries(command: click.Command) -> None:
             _keep_whole_summaries(subcommand)
 
 
+def _require_linux(command: str) -> None:
+    if not is_linux():
+        raise click.ClickException(f"{needs_linux(f'`kingbus {command}`')}. Run it on a Linux host or in a container")
+
+
 @click.group(cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
 @click.version_option(__version__, prog_name="kingbus")
 @node_options
@@ -103,6 +109,7 @@ def node(path: Path) -> None:
 
     SIGTERM and SIGINT shut it down gracefully, with exit code 0. A second signal stops it at once.
     """
+    _require_linux("node")
     with needs_node_extra(), loading_modules():
         from kingbus_node.jobs.cluster_files.host_copy import follow_shared_files
         from kingbus_node.node import run
@@ -143,6 +150,7 @@ def demo(flavor: str, seconds: float | None, failover: bool, recover: bool) -> N
     """
     if failover and recover:
         raise click.UsageError("give only one of --failover and --restore")
+    _require_linux("demo")
     with needs_node_extra():
         from kingbus_node.binlog.constants import Flavor
         from kingbus_node.demo.failover import FailoverDemo

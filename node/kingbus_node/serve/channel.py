@@ -72,7 +72,8 @@ class ClientChannel:
             # A dump without heartbeats may be idle for days. Only keepalive detects a client lost to a power or network
             # failure, which would otherwise hold its thread and descriptors forever.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_IDLE)
+            if hasattr(socket, "TCP_KEEPIDLE"):  # macOS lacks it, and a command that loads a clone may run there
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_IDLE)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_INTERVAL)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
 

@@ -10,7 +10,7 @@ import ctypes
 import socket
 from typing import Final
 
-_FLAGS: Final = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+_FLAGS: Final = int(socket.MSG_DONTWAIT | getattr(socket, "MSG_NOSIGNAL", 0))  # commands import this on macOS too
 _SEND: Final = ctypes.PyDLL(None).send
 _SEND.argtypes = (ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_int)
 _SEND.restype = ctypes.c_ssize_t

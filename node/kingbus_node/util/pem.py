@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import codecs
 import contextlib
-import os
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
 
 from kingbus_node.util import text_files
-from kingbus_node.util.memory_file import create_memory_file
+from kingbus_node.util.memory_file import secret_file
 
 
 def read_pem(path: Path) -> bytes:
@@ -44,15 +43,13 @@ def _converted_ca(path: Path) -> str | None:
 
 @contextlib.contextmanager
 def _for_openssl(path: Path) -> Iterator[Path]:
-    """Yield a path that OpenSSL can read. `ssl` takes keys only by path, and a converted key must not reach a disk."""
+    """Yield a path that OpenSSL can read. `ssl` takes keys only by path, and no converted key may stay on a disk."""
     pem = read_pem(path)
     if pem == path.read_bytes():
         yield path
         return
-    with os.fdopen(create_memory_file("pem"), "wb") as file:
-        file.write(pem)
-        file.flush()
-        yield Path(f"/proc/self/fd/{file.fileno()}")
+    with secret_file("pem", pem) as file:
+        yield file.path
 
 
 def _refuse_passphrase() -> str:

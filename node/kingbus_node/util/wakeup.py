@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import threading
+from typing import Final
+
+_ONE: Final = (1).to_bytes(8, sys.byteorder)  # as an eventfd takes it
 
 
 class Wakeup:
@@ -14,7 +18,11 @@ class Wakeup:
     """
 
     def __init__(self) -> None:
-        self._fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        if hasattr(os, "eventfd"):  # which saves a descriptor for each replica, but only Linux has it
+            self._fd = self._write_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        else:
+            self._fd, self._write_fd = os.pipe()
+            os.set_blocking(self._fd, False)
         self._is_set = False
         self._lock = threading.Lock()
 
@@ -27,14 +35,14 @@ class Wakeup:
         if self._is_set:
             return
         with self._lock:  # excludes `close`, after which the descriptor's number may be reused
-            if self._fd >= 0:
+            if self._fd >= 0 and not self._is_set:
                 self._is_set = True
-                os.eventfd_write(self._fd, 1)
+                os.write(self._write_fd, _ONE)
 
     def clear(self) -> None:
         """Clear the flag, so that only a new `set` ends a wait."""
         with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(self._fd)
+            os.read(self._fd, 256)
         # Reset after the read, so that any `set` which the flag suppresses precedes the waiter's check for work.
         self._is_set = False
 
@@ -42,6 +50,7 @@ class Wakeup:
         with self._lock:
             fd, self._fd = self._fd, -1
         if fd >= 0:
-            os.close(fd)
+            for end in {fd, self._write_fd}:
+                os.close(end)
 
     __del__ = close

@@ -90,7 +90,7 @@ class Buffers:
 
     def _map(self) -> mmap.mmap:
         memory = mmap.mmap(-1, self.size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-        with contextlib.suppress(OSError):  # a kernel without huge pages
+        with contextlib.suppress(OSError, AttributeError):  # a kernel without huge pages, or not Linux
             memory.madvise(mmap.MADV_HUGEPAGE)
         return memory
 

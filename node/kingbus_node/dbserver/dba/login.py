@@ -13,7 +13,7 @@ import re
 import shutil
 import ssl
 import subprocess
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,7 +28,7 @@ from kingbus_node.dbserver.dba.option_file import Option, format_client_options,
 from kingbus_node.dbserver.errors import ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED, UNKNOWN_LOGIN, Refused
 from kingbus_node.dbserver.facts.sessions import tag_sql
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.memory_file import create_memory_file
+from kingbus_node.util.memory_file import secret_file
 from kingbus_node.util.wakeup import Wakeup
 
 DEFAULT_FILE: Final = "~/.my.cnf"
@@ -191,15 +191,14 @@ class Login:
         environment.pop("MYSQL_PWD", None)
         address = self.route(address)
         server = ["--protocol=tcp", f"--host={address.host}", f"--port={address.port}"]
-        with self.option_file(program) as file:
-            command = [program.path, f"--defaults-file=/proc/self/fd/{file}", *server, *arguments]
+        with secret_file("login", self._client_options(program)) as file:
+            command = [program.path, f"--defaults-file={file.path}", *server, *arguments]
             return subprocess.Popen(
-                command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment, pass_fds=[file]
+                command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment, pass_fds=[file.fd]
             )
 
-    @contextlib.contextmanager
-    def option_file(self, program: ClientProgram) -> Iterator[int]:
-        """Yield the descriptor of an option file with this login. It is in memory, so a kill leaves no password."""
+    def _client_options(self, program: ClientProgram) -> bytes:
+        """Return the content of an option file with this login."""
         files = {"ssl-ca": self.tls.ca, "ssl-cert": self.tls.cert, "ssl-key": self.tls.key}
         options = {"user": self.user, "password": self.password.decode(errors="surrogateescape")}
         options |= {name: str(path) for name, path in files.items() if path is not None}
@@ -214,11 +213,7 @@ class Login:
                 options["server-public-key-path"] = str(self.public_key_file)
             elif program.version >= (5, 7, 23):
                 options["get-server-public-key"] = "1"
-        with os.fdopen(create_memory_file("login"), "wb") as file:
-            os.fchmod(file.fileno(), 0o600)  # the programs ignore a file that everybody can write
-            file.write(format_client_options(options))
-            file.flush()
-            yield file.fileno()
+        return format_client_options(options)
 
 
 def _system_user() -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final
@@ -16,6 +15,7 @@ from kingbus_node.jobs.cluster_files.spec_secrets import SecretKey, Secrets, rev
 from kingbus_node.jobs.cluster_files.spec_users import password_key, user_of
 from kingbus_node.util.memory_file import create_memory_file
 from kingbus_node.util.rotating import is_companion
+from kingbus_node.util.system import is_linux
 from kingbus_node.util.text_files import decode_text
 from kingbus_node.util.yaml_text import parse_yaml
 
@@ -54,7 +54,7 @@ class SpecFiles(ClusterFiles):
             os.close(descriptor)
 
     def _put(self, path: Path, content: bytes) -> None:
-        if sys.platform != "linux":  # no other system has files in memory
+        if not is_linux():  # no other system has files in memory
             write_private(path, content)
             return
         self._descriptors.append(descriptor := create_memory_file(f"kingbus-{len(self._descriptors)}"))

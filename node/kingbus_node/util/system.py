@@ -1,0 +1,14 @@
+"""Tells Linux, which serving binlogs needs, from the other systems on which client commands run."""
+
+from __future__ import annotations
+
+import os
+
+
+def is_linux() -> bool:
+    return os.uname().sysname == "Linux"
+
+
+def needs_linux(subject: str) -> str:
+    """Return the start of the message that refuses `subject` on this system."""
+    return f"{subject} needs Linux, but this system is {os.uname().sysname.replace('Darwin', 'macOS')}"
