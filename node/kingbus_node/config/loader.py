@@ -81,12 +81,17 @@ def load_archive_config(path: Path) -> ArchiveReaderConfig:
 
 def configured_servers(path: Path) -> tuple[Address, ...]:
     """Return the sources and candidates in a file that need not have a valid ``source``. Raises ``ConfigError``."""
+    return () if (source := configured_source(path)) is None else source.servers
+
+
+def configured_source(path: Path) -> SourceSettings | None:
+    """Return a file's ``source``, or None if that is not valid. Raises ``ConfigError``."""
     document = read_settings(path)
     try:
         source = document.get("source") if isinstance(document, dict) else None
-        return SourceSettings.model_validate(source, context={"base": path.absolute().parent}).servers
+        return SourceSettings.model_validate(source, context={"base": path.absolute().parent})
     except ValidationError:
-        return ()
+        return None
 
 
 def configuration_files(path: Path) -> tuple[Path, ...]:

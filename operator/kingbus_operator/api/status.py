@@ -14,8 +14,8 @@ class Condition(Model):
 
     type: str = Field(
         max_length=316,
-        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable or "
-        "Archived.",
+        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable, "
+        "Filled or Archived.",
     )
     status: Literal["True", "False", "Unknown"] = Field(description="True, False or Unknown.")
     observed_generation: int | None = Field(
@@ -135,6 +135,6 @@ class Status(Model):
         default=None,
         max_length=16,
         description="Ready, QuorumHealthy, SourceConnected, Progressing and Degraded. With source.failover also "
-        "Protected and SourceRoutable, and with an archive also Archived.",
+        "Protected and SourceRoutable, with its autoFill also Filled, and with an archive also Archived.",
         json_schema_extra={"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"]},
     )

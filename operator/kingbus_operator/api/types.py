@@ -320,6 +320,31 @@ class Rejoin(StrEnum):
     REWIND = "Rewind"
 
 
+class AutoFill(Model):
+    """Settings of the Job that fills an empty server."""
+
+    credentials_secret_ref: AccountRef = Field(
+        description="Secret with the keys username and password of an administrator, such as root. The login must work "
+        "on the source and on a new, empty server. Only the Job gets it, and the nodes do not."
+    )
+    tool_image: str = Field(
+        min_length=1,
+        max_length=512,
+        pattern=r"^\S+$",
+        description="An image with the mysql or mariadb client, which loads a dump. Use the image of your servers.",
+    )
+    user: str = Field(
+        default="repl",
+        max_length=80,
+        pattern=r"^[a-zA-Z0-9_-][-a-zA-Z0-9_.]*$",
+        description="The user with which a filled server replicates from the cluster: a key of access.usersSecretRef.",
+    )
+    resources: Resources | None = Field(
+        default=None,
+        description="Resource requests and limits of the Job's containers. Default: 100m CPU and 256Mi requested.",
+    )
+
+
 class Failover(Model):
     """Settings for switchover and failover of the source."""
 
@@ -361,6 +386,11 @@ class Failover(Model):
         description="Manual: a former source waits for `kingbus source rejoin`. Clean: it rejoins if it has no errant "
         "transactions. Rewind: otherwise it is rewound, with the grants of `source prepare --rejoin rewind`. Images of "
         "earlier releases accept only Manual.",
+    )
+    auto_fill: AutoFill | None = Field(
+        default=None,
+        description="Fill each listed server that is empty, and make it a replica. A server that has data is never "
+        "changed. It needs tls.mode VerifyIdentity, or getPublicKey. Ignored with mode Off.",
     )
     keep_keys: bool | None = Field(
         default=None,
@@ -412,6 +442,12 @@ class Source(Model):
             "with failover, source.endpoints must name exactly one server: keep the current source there, and move "
             "the others to failover.candidates",
             "endpoints",
+        ),
+        Rule(
+            "!has(self.failover.autoFill) || self.tls.mode == 'VerifyIdentity' || self.getPublicKey",
+            "source.failover.autoFill must verify a new server, whose public key is not known yet: give the servers "
+            "certificates from a CA and set source.tls.mode to VerifyIdentity. On a trusted network, set getPublicKey",
+            "failover",
         ),
         Rule(
             "self.failover.mode == 'Off' || self.semiSync",
@@ -514,6 +550,16 @@ class Source(Model):
     def has_failover(self) -> bool:
         """Return whether failover is enabled, so that the cluster decides which server is the source."""
         return self.failover.mode is not FailoverMode.OFF
+
+    @property
+    def auto_fill(self) -> AutoFill | None:
+        """Return the settings with which empty servers are filled, if that is to happen."""
+        return self.failover.auto_fill if self.has_failover else None
+
+    @property
+    def servers(self) -> list[Endpoint]:
+        """Return all listed servers."""
+        return [*self.endpoints, *self.failover.candidates]
 
     @property
     def is_routed(self) -> bool:
@@ -1213,6 +1259,11 @@ class Spec(Model):
             "self.replicas in [1, 3, 5, 7]",
             "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it",
             "replicas",
+        ),
+        Rule(
+            "!has(self.source.failover.autoFill) || has(self.access.usersSecretRef)",
+            "source.failover.autoFill needs a user with which a filled server replicates: set access.usersSecretRef",
+            "access",
         ),
         Rule(
             "!has(self.source.serverId) || !has(self.access.serverId) || self.source.serverId != self.access.serverId",

@@ -8,25 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from kingbus_node.util.client_programs import COPY_TOOLS
 from kingbus_operator.api.types import Backups, Json
-from kingbus_operator.build.accounts import (
-    account_volume,
-    public_key_projection,
-    source_tls_volumes,
-    username_annotations,
-)
-from kingbus_operator.build.common import ADMIN_PORT, CONFIG_DIR, MYSQL_PORT, Inputs, labels, manifest, secret_volume
+from kingbus_operator.build.accounts import account_volume, public_key_projection, source_tls_volumes
+from kingbus_operator.build.common import CONFIG_DIR, MYSQL_PORT, Inputs, manifest
 from kingbus_operator.build.configmap import FILE, address, public_key_file, source_tls
-from kingbus_operator.build.statefulset import (
-    CONTAINER,
-    archive_volumes,
-    config_volume,
-    container_security,
-    image_of,
-    merge_additions,
-    pod_security,
-)
+from kingbus_operator.build.job_pods import admin_options, admin_volumes, dump_tools_container, job_labels, job_pod
+from kingbus_operator.build.statefulset import CONTAINER, archive_volumes, config_volume
 
 OPTION_FILE: Final = "my.cnf"
 PRUNE_FAILED: Final = 90
@@ -37,10 +24,6 @@ _PRINT_LOGIN: Final = rf"""option() {{
 login() {{ echo '[client]'; option user username; option password password; printf '%s\n' "$@"; }}
 """
 """Defines ``login OPTION...``, which prints an option file. A pipe keeps the password off disks and out of ``ps``."""
-_REQUESTS: Final[Json] = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-_TOOLS: Final[Json] = {"name": "tools", "mountPath": "/tools"}
-_NODES_ONLY: Final = ("containers", "initContainers", "affinity", "topologySpreadConstraints", "readinessGates")
-"""The fields of ``podTemplate.spec`` that a job does not take. A sidecar would keep it from ending."""
 
 
 def backup_cron_job(inputs: Inputs) -> list[Json]:
@@ -58,14 +41,9 @@ def backup_cron_job(inputs: Inputs) -> list[Json]:
         "schedule": backups.schedule,
         "timeZone": "Etc/UTC",
         "concurrencyPolicy": "Forbid",
-        "jobTemplate": {"metadata": {"labels": _labels(inputs)}, "spec": job},
+        "jobTemplate": {"metadata": {"labels": job_labels(inputs, "backup")}, "spec": job},
     }
     return [manifest(inputs, "batch/v1", "CronJob", inputs.names.backup, spec=spec)]
-
-
-def _labels(inputs: Inputs) -> dict[str, str]:
-    """Return labels that the nodes' Services, disruption budget and network policy do not select."""
-    return {**labels(inputs.cluster.name), "app.kubernetes.io/component": "backup"}
 
 
 def _server(inputs: Inputs, backups: Backups) -> str:
@@ -90,14 +68,15 @@ def _script(inputs: Inputs, backups: Backups) -> str:
     dump = create if backups.connections is None else f"{create} --connections={backups.connections}"
     first = f"{create} --method=clone{rate}" if backups.method == "Clone" else dump
     # All nodes must answer for --binlogs, so the first pod is as good as any.
-    binlogs = f" --binlogs {_admin_options(inputs, 1)}" if backups.prune_binlogs else ""
+    binlogs = f" --binlogs {' '.join(admin_options(inputs, 1))}" if backups.prune_binlogs else ""
     prune = f'kingbus backup prune {config} --keep="$2"{binlogs}'
     steps = [f'{first} --from="$1"']
     if backups.dump_every is not None:  # no step may starve the others by failing every night
         steps[0] += " || status=$?"
         steps.append(f'{dump} --from="$1" --if-older-than={backups.dump_every} || status={PRUNE_FAILED}')
     if backups.verify_candidates:
-        verify = f"{kingbus} candidates verify {login} {_admin_options(inputs, inputs.cluster.spec.replicas)}"
+        nodes = " ".join(admin_options(inputs, inputs.cluster.spec.replicas))
+        verify = f"{kingbus} candidates verify {login} {nodes}"
         # A comparison must neither delay nor prevent the next attempt at a backup that has failed.
         steps.append(f"{prune} || status={PRUNE_FAILED}")
         steps.append(f"case $status in 0|{PRUNE_FAILED}) {verify} || status={PRUNE_FAILED};; esac")
@@ -108,67 +87,20 @@ def _script(inputs: Inputs, backups: Backups) -> str:
     return f"PATH=/tools/bin:$PATH\n{functions}" + "".join(f"{step}\n" for step in steps)
 
 
-def _admin_options(inputs: Inputs, pods: int) -> str:
-    """Return the options that reach the first `pods` nodes."""
-    urls = ",".join(f"https://{inputs.names.host(inputs.names.pod(number))}:{ADMIN_PORT}" for number in range(pods))
-    return f"--admin={urls} --ca-file={CONFIG_DIR}/tls/ca.crt --token-file={CONFIG_DIR}/admin/token"
-
-
 def _pod_template(inputs: Inputs, backups: Backups) -> object:
-    spec, account = inputs.cluster.spec, backups.credentials_secret_ref
+    account = backups.credentials_secret_ref
     files = [config_volume(inputs), account_volume("backup", account, public_key_projection(inputs))]
     if account.names_keys:
         files += source_tls_volumes(inputs)
     files += archive_volumes(inputs)
     if backups.prune_binlogs or backups.verify_candidates:
-        files.append(secret_volume("tls", inputs.names.tls_secret, only={"ca.crt": "ca.crt"}))
-        files.append(secret_volume("admin", inputs.names.admin_secret, only={"token": "token"}))
-    resources = _REQUESTS if backups.resources is None else backups.resources
-    common: Json = {"securityContext": container_security(inputs), **({"resources": resources} if resources else {})}
-    tools: Json = {"name": "tools", "image": backups.tool_image, "command": ["sh", "-ec", COPY_TOOLS]}
-    init_containers = [] if backups.tool_image is None else [tools | common | {"volumeMounts": [_TOOLS]}]
-    mounts = [{"name": file["name"], "mountPath": f"{CONFIG_DIR}/{file['name']}", "readOnly": True} for file in files]
+        files += admin_volumes(inputs)
     container: Json = {
-        "name": CONTAINER,
-        "image": image_of(inputs),
         "command": ["sh", "-ec", _script(inputs, backups), "backup"],
         "args": [_server(inputs, backups), str(backups.keep)],
-        "volumeMounts": [_TOOLS, {"name": "tmp", "mountPath": "/tmp"}, *mounts],
-        **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
     }
-    optional: Json = {
-        "initContainers": init_containers,
-        "imagePullSecrets": [{"name": secret.name} for secret in spec.image_pull_secrets],
-        "nodeSelector": spec.node_selector,
-        "tolerations": spec.tolerations,
-    }
-    pod: Json = {
-        "restartPolicy": "Never",
-        "serviceAccountName": inputs.cluster.name,  # for its cloud role
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
-        "securityContext": pod_security(inputs),
-        "containers": [container | common],
-        "volumes": [{"name": "tools", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}, *files],
-        **{key: value for key, value in optional.items() if value},
-    }
-    metadata: Json = {"labels": {**(spec.pod_labels or {}), **_labels(inputs)}}
-    if annotations := (spec.pod_annotations or {}) | username_annotations({"backup": account}):
-        metadata["annotations"] = annotations
-    return merge_additions({"metadata": metadata, "spec": pod}, _additions(inputs))
-
-
-def _additions(inputs: Inputs) -> Json:
-    """Return the parts of ``podTemplate`` that access to the archive may depend on, such as a mount or a proxy."""
-    given = inputs.cluster.spec.pod_template
-    if given is None:
-        return {}
-    template = given.model_dump(by_alias=True, exclude_none=True)
-    pod = template.get("spec", {})
-    node: Json = next((item for item in pod.get("containers", []) if item.get("name") == CONTAINER), {})
-    container: Json = {key: node[key] for key in ("env", "envFrom") if key in node}
-    volumes = {volume.get("name") for volume in pod.get("volumes", [])}
-    if isinstance(mounts := node.get("volumeMounts"), list):  # a job has none of the node's own volumes
-        container["volumeMounts"] = [mount for mount in mounts if mount.get("name") in volumes]
-    kept = {key: value for key, value in pod.items() if key not in _NODES_ONLY}
-    return {**template, "spec": {**kept, "containers": [{"name": CONTAINER, **container}]}}
+    tools = None if backups.tool_image is None else dump_tools_container(backups.tool_image)
+    accounts = {"backup": account}
+    return job_pod(
+        inputs, "backup", container, files=files, accounts=accounts, tools=tools, resources=backups.resources
+    )

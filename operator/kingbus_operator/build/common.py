@@ -123,6 +123,11 @@ class Names:
         return f"{self.cluster}-backup"
 
     @property
+    def fill(self) -> str:
+        """The name of the Job that fills an empty server."""
+        return f"{self.cluster}-fill"
+
+    @property
     def ca_secret(self) -> str:
         """The name of the Secret with the CA's private keys; no pod mounts it."""
         return f"{self.cluster}-ca"

@@ -59,7 +59,7 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
     "paused": True,
     "source": {
         **dict.fromkeys(("endpoints", "flavor", "server_id", "semi_sync", "compression", "start", "public_keys"), True),
-        "failover": {"revision", "keep_keys"},
+        "failover": {"revision", "auto_fill", "keep_keys"},
     },
     "access": {"users": True, "revision": True, "tls": {"dns_names"}},
     "storage": {"reclaim"},

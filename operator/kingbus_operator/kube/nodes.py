@@ -25,6 +25,7 @@ from kingbus_operator.planning.observed import (
     NodeView,
     RejoinView,
     SavedErrantView,
+    ServerView,
     SourceView,
     dig,
     dig_list,
@@ -42,7 +43,7 @@ _MAX_VALUES = 60_000
 """Maximum number of JSON values in a response. A parsed ``[]`` takes thirty times the memory of its text."""
 _MAX_TEXT_LENGTH = 8192  # maximum length of any text that is passed on
 _MAX_WARNINGS = 3
-_MAX_ITEMS = 16
+_MAX_ITEMS = 32
 _MAX_ITEM_LENGTH = 600
 _MAX_TIMESTAMP = 253402300799  # last second of the year 9999
 
@@ -221,6 +222,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         awaited_voters=number(status.get("awaited_voters")),
         supports_filters=status.get("supports_filters") is True,
         config=_config(status.get("config")),
+        servers=tuple(map(_server, _last(status.get("servers")))),
         rejoins=tuple(_rejoin(server) for server in _last(status.get("servers")) if dig(server, "rejoin")),
         saved_errant=_saved_errant(status.get("saved_errant")),
     )
@@ -233,6 +235,16 @@ def _last(items: object) -> list[object]:
 def _brief(item: object, *path: str) -> str:
     """Return a text for a list in the BinlogCluster's status, which must stay small."""
     return (_text(dig(item, *path)) or "")[:_MAX_ITEM_LENGTH]
+
+
+def _server(server: object) -> ServerView:
+    may_be_empty = dig(server, "may_be_empty")
+    return ServerView(
+        _brief(server, "server"),
+        answers=dig(server, "state") not in ("down", "unknown"),
+        may_be_empty=may_be_empty if isinstance(may_be_empty, bool) else None,
+        unfinished=dig(server, "unfinished") is True,
+    )
 
 
 def _rejoin(server: object) -> RejoinView:

@@ -41,6 +41,16 @@ class DeleteObject:
 
 
 @dataclass(frozen=True, slots=True)
+class StartFill:
+    """Creation of the Job that fills a server. `replaces` is the uid of an earlier Job of that name."""
+
+    job: str
+    server: str
+    manifest: Json = field(repr=False)
+    replaces: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class DeleteBackupJob:
     """Deletion of a backup job that does not get to run, and so blocks all later ones."""
 
@@ -182,6 +192,7 @@ Action = (
     Apply
     | DeleteObject
     | DeleteBackupJob
+    | StartFill
     | LabelPod
     | AnnotatePod
     | PointLeaderService
@@ -204,7 +215,7 @@ def subject(action: Action) -> str:
     match action:
         case Apply() | DeleteObject():
             return f"{action.kind} {action.name}"
-        case DeleteBackupJob():
+        case DeleteBackupJob() | StartFill():
             return f"Job {action.job}"
         case MarkVolume() | OwnVolume() | ExpandVolume() | ReplaceVolume():
             return f"PersistentVolumeClaim {action.claim}"
@@ -216,7 +227,16 @@ def subject(action: Action) -> str:
             return f"pod {action.pod}"
 
 
-INDEPENDENT = (LabelPod, AnnotatePod, PointLeaderService, OwnVolume, ExpandVolume, DeleteObject, DeleteBackupJob)
+INDEPENDENT = (
+    LabelPod,
+    AnnotatePod,
+    PointLeaderService,
+    OwnVolume,
+    ExpandVolume,
+    DeleteObject,
+    DeleteBackupJob,
+    StartFill,
+)
 """Actions that the rest of a plan does not depend on."""
 
 

@@ -38,13 +38,13 @@ def stall_reason(job: Json, pods: Sequence[Json], now: datetime) -> str | None:
         if is_overdue(dig(pod, "metadata", "deletionTimestamp")):
             reasons.append("its pod was deleted, and its host does not respond")
         elif phase == "Pending" and is_overdue(dig(pod, "metadata", "creationTimestamp")):
-            reasons.append(f"its pod did not start ({_waiting_reason(pod)})")
+            reasons.append(f"its pod did not start ({waiting_reason(pod)})")
         else:
             return None
     return next(iter(reasons), None)
 
 
-def _waiting_reason(pod: Json) -> str:
+def waiting_reason(pod: Json) -> str:
     """Return Kubernetes' word for why a pod is pending, such as ImagePullBackOff or Unschedulable."""
     waiting = ("state", "waiting", "reason")
     for key, path in (("initContainerStatuses", waiting), ("containerStatuses", waiting), ("conditions", ("reason",))):

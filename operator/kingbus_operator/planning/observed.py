@@ -71,6 +71,22 @@ class RejoinView:
 
 
 @dataclass(frozen=True, slots=True)
+class ServerView:
+    """A managed database server."""
+
+    server: str
+    answers: bool
+    may_be_empty: bool | None  # None if not reported
+    unfinished: bool  # whether a command is changing its data, or was interrupted
+
+
+@dataclass(frozen=True, slots=True)
+class JobView:
+    body: Json
+    pods: Sequence[Json]
+
+
+@dataclass(frozen=True, slots=True)
 class SavedErrantView:
     id: str
     server: str
@@ -113,6 +129,7 @@ class NodeView:
     awaited_voters: int = 0  # number of voters needed before replication starts; 0 once it has been reached
     supports_filters: bool = False
     config: ConfigView | None = None  # None for an earlier release, which reads its file only when it starts
+    servers: tuple[ServerView, ...] = ()
     rejoins: tuple[RejoinView, ...] = ()
     saved_errant: tuple[SavedErrantView, ...] | None = None  # those not dismissed; None if not reported
 
@@ -198,6 +215,7 @@ class Observed:
     dotted_users: frozenset[str] = frozenset()  # users whose password has the key ``.<name>``
     lost_filters: frozenset[str] = frozenset()  # users that were meant to have a filter, or more of one
     stalled_backup_jobs: Sequence[DeleteBackupJob] = ()
+    fill_job: JobView | None = None
     cluster_id: str = ""  # value of ``status.clusterId``
     mutated: Mapping[ObjectKey, Mapping[str, object]] = field(default_factory=dict)
     """The fields that the API server changed when each object was applied; see `differences`."""

@@ -62,6 +62,7 @@ from kingbus_operator.planning.actions import (
 )
 from kingbus_operator.planning.bootstrap import bootstrap_steps, mark_volumes, volume_problems
 from kingbus_operator.planning.difference import differences, with_digest
+from kingbus_operator.planning.fills import FillPlan, plan_fill
 from kingbus_operator.planning.observed import (
     MAX_PODS,
     ClaimView,
@@ -106,6 +107,7 @@ class Plan:
     failures: tuple[str, ...] = ()
     """Errors of node commands that got no response. The next observation shows whether those nodes are gone."""
     updating: bool = False  # whether an operator update is in progress
+    fill: FillPlan | None = None
 
 
 def plan(desired: Desired, observed: Observed) -> Plan:
@@ -148,12 +150,21 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     actions += reload_actions(reloading, statefulset, configmap, desired.now)
     problems += reload_problems(reloading)
     actions += _update_source(desired, observed, view, inputs, statefulset)
+    fill = _fill(desired, observed, view, inputs)
+    if fill is not None and fill.start is not None:
+        actions.append(fill.start)
     step = next(_steps(desired, observed, view, statefulset, applied, deferred=delay is not None), None)
     if step is not None and step.action is not None:
         actions.append(step.action)
     progress = step.progress if step is not None else None
     updating = delay is None and any(pod.release not in (None, desired.image) for pod in observed.pods)
-    return Plan(tuple(actions), progress, tuple(problems), delay, updating=updating)
+    return Plan(tuple(actions), progress, tuple(problems), delay, updating=updating, fill=fill)
+
+
+def _fill(desired: Desired, observed: Observed, view: Quorum | None, inputs: Inputs) -> FillPlan | None:
+    if (settings := desired.cluster.spec.source.auto_fill) is None or desired.now is None:
+        return None
+    return plan_fill(inputs, settings, observed.fill_job, None if view is None else view.node, desired.now)
 
 
 def _is_outdated(observed: Observed, inputs: Inputs) -> bool:

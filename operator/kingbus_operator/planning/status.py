@@ -88,6 +88,8 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
     result |= rejoin_status(cluster.spec.source, None if view is None else view.node, current)
     conditions = _conditions(desired, observed, plan, view, _no_leader_problems(observed, current, now))
     conditions += _routable_condition(desired, observed)
+    if plan.fill is not None:
+        conditions.append(_Condition("Filled", plan.fill.is_filled, plan.fill.reason, plan.fill.message))
     conditions += _archived_condition(desired, view, now)
     result["phase"] = _phase(desired, conditions)
     result["verdict"] = _health_summary(conditions, view)
@@ -132,7 +134,7 @@ def events(before: Json, after: Json) -> list[Event]:
     return [*result, *rejoin_events(before, after)]
 
 
-_POSITIVE = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Archived")
+_POSITIVE = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Filled", "Archived")
 
 
 def _conditions(

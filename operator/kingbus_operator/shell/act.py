@@ -38,6 +38,7 @@ from kingbus_operator.planning.actions import (
     ReplaceVolume,
     RestartPod,
     SetSource,
+    StartFill,
     SwitchSource,
     TransferLeadership,
 )
@@ -81,6 +82,11 @@ class Actor:
                 await self._api.delete("Job", namespace, job, uid)
                 text = f"deleted Job {job}, so that later backups can run: for an hour, {reason}"
                 return Event("Warning", "BackupJobDeleted", text)
+            case StartFill(job, server, manifest, replaces):
+                if replaces is not None:
+                    await self._api.delete("Job", namespace, job, replaces)
+                await self._api.create(manifest)
+                return Event("Normal", "FillStarted", f"started Job {job}, which fills {server} if it is empty")
             case LabelPod(pod, uid, role, own):
                 patch: Json = {"metadata": {"uid": uid, "labels": {ROLE_LABEL: role, CLUSTER_LABEL: own}}}
                 await self._api.merge_patch("Pod", namespace, pod, patch)

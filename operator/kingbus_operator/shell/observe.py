@@ -45,7 +45,7 @@ from kingbus_operator.planning.observed import (
     dig_list,
     ordinal_in,
 )
-from kingbus_operator.shell.backup_jobs import stalled_backup_jobs
+from kingbus_operator.shell.jobs import read_job, stalled_backup_jobs
 from kingbus_operator.shell.source_services import source_services
 
 _STUCK = frozenset(
@@ -140,6 +140,7 @@ async def observe(
         dotted_users=dotted_users(access, passwords),
         lost_filters=frozenset(lost),
         stalled_backup_jobs=stalled,
+        fill_job=await read_job(api, cluster.namespace, names.fill) if cluster.spec.source.auto_fill else None,
         cluster_id=cluster.cluster_id,
         source_services=services,
     )
@@ -348,10 +349,16 @@ async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]
         *(access.users_secret_ref, access.tls.secret_ref),
         *(account.password_secret_ref for account in access.query_accounts.values()),
         *_archive_secrets(cluster),
+        _fill_login(cluster),
     )
     names = sorted({ref.name for ref in refs if ref is not None})
     bodies = await asyncio.gather(*(api.get("Secret", cluster.namespace, name) for name in names))
     return {name: secret_values(body) for name, body in zip(names, bodies, strict=True) if body is not None}
+
+
+def _fill_login(cluster: Cluster) -> AccountRef | None:
+    fill = cluster.spec.source.auto_fill
+    return None if fill is None else fill.credentials_secret_ref
 
 
 def _passwords(cluster: Cluster, named: Mapping[str, Mapping[str, str]]) -> Mapping[str, str]:
@@ -380,6 +387,8 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
     backup_keys = _account_keys(backup) if isinstance(backup, AccountRef) and backup.names_keys else (OPTION_FILE,)
     dotted = dotted_users(access, _passwords(cluster, named))
     user_keys = tuple(f".{user.name}" if user.name in dotted else user.name for user in access.users)
+    if source.auto_fill is not None and source.auto_fill.user not in user_keys:
+        user_keys += (source.auto_fill.user,)
     wanted = (
         ("SourceCredentials", source.credentials_secret_ref, _account_keys(source.credentials_secret_ref)),
         ("SourceTls", source.tls.secret_ref, (source_ca,) if verifies else ()),
@@ -390,6 +399,7 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         ("ArchiveEncryption", keys, ("keys",)),
         ("ArchiveTls", ca, ("ca.crt",)),
         ("BackupCredentials", backup, backup_keys),
+        ("FillCredentials", _fill_login(cluster), _account_keys(_fill_login(cluster))),
     )
     problems = [
         problem

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import first_login
 from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
@@ -16,6 +18,7 @@ from kingbus_node.jobs.copies.inputs import find_account, read_account
 from kingbus_node.jobs.copies.logins import log_in, read_logins
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.report import FillReport
+from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
 
 
@@ -52,3 +55,23 @@ def add_replica(context: JobContext, request: AddReplicaRequest) -> AddReplicaRe
             replica.check(account)
             return AddReplicaResult(None)
         return AddReplicaResult(replica.add(account), replica.lag)
+
+
+def backup_or_source(
+    context: JobContext, server: Address, fill: FillOptions, check: Callable[[FillOptions], None]
+) -> FillOptions:
+    """Return the options that fill the server, once they have passed the `check`. Without a backup, the donor is the
+    source: a candidate could not be promoted while it is being copied.
+    """
+    if not (fill.donor or fill.backup or fill.archive):
+        try:
+            check(fill)
+        except (OperationError, StoreError, OSError) as error:
+            if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
+                raise
+            fill = replace(fill, donor=read_cluster(context.client).source, listen=None)
+            context.observer.note(f"No backup fits, so {server} gets a copy of {fill.donor}.")
+        else:
+            return fill
+    check(fill)
+    return fill

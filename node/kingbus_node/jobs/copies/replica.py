@@ -77,8 +77,10 @@ class NewReplica:
         with contextlib.ExitStack() as stack:
             plan_replica(self._context, self._session, self._cluster, self._options, Command.ADD, stack, is_early=True)
 
-    def add(self, account: ReplicationAccount) -> FillReport | None:
-        """Fill a server if it is empty, and let it catch up. Return None if it already was a replica."""
+    def add(self, account: ReplicationAccount, finish: Callable[[], None] = lambda: None) -> FillReport | None:
+        """Fill a server if it is empty, and let it catch up. Return None if it already was a replica. `finish` is the
+        caller's last step, which the next run repeats if this one is interrupted.
+        """
         session, cluster = self._session, self._cluster
         session.lock()
         check_account(session, cluster, account)
@@ -101,6 +103,7 @@ class NewReplica:
                 session.after_changes(self._compare_kept_data)
             else:
                 self.compare_clone()
+            finish()
             report = FillReport.read(session)
             self._observer.step("Delete the journal")
             run_while_read_only(session, *journal.delete(session))

@@ -33,6 +33,7 @@ from kingbus_node.jobs.changes.prepare.preparation import PrepareResult, prepare
 from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.add import backup_or_source
 from kingbus_node.jobs.copies.attach import ReplicationAccount, replicates_from
 from kingbus_node.jobs.copies.cluster import ClusterView, read_cluster
 from kingbus_node.jobs.copies.fill_options import FillOptions
@@ -43,7 +44,6 @@ from kingbus_node.jobs.copies.physical_copy import is_being_attached
 from kingbus_node.jobs.copies.replica import NewReplica
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
 from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome, RejoinRequest, refuse_if_unjoinable, rejoin_server
-from kingbus_node.store.errors import StoreError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
 
@@ -284,22 +284,7 @@ class _Addition:
             return None
 
     def _choose_copy(self) -> FillOptions:
-        """Return the options that fill the server, once they have passed all checks. Without a backup, the donor is the
-        source: a candidate could not be promoted while it is being copied.
-        """
-        fill = self._request.fill
-        if not (fill.donor or fill.backup or fill.archive):
-            try:
-                self._check_fill(fill)
-            except (OperationError, StoreError, OSError) as error:
-                if isinstance(error, OperationError) and error.reason is not Reason.BACKUP:
-                    raise
-                fill = replace(fill, donor=read_cluster(self._client).source, listen=None)
-                self._observer.note(f"No backup fits, so {self._server} gets a copy of {fill.donor}.")
-            else:
-                return fill
-        self._check_fill(fill)
-        return fill
+        return backup_or_source(self._context, self._server, self._request.fill, self._check_fill)
 
     def _check_fill(self, fill: FillOptions) -> None:
         account, cluster = self._find_account(), read_cluster(self._client, fill.nodes)

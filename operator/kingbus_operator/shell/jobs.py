@@ -1,4 +1,4 @@
-"""Reads the unfinished jobs of a cluster's backup CronJob."""
+"""Reads a cluster's Jobs: the one that fills a server, and the unfinished ones of its backup CronJob."""
 
 from __future__ import annotations
 
@@ -8,7 +8,16 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.actions import DeleteBackupJob
 from kingbus_operator.planning.backup_jobs import stall_reason
-from kingbus_operator.planning.observed import dig, dig_list
+from kingbus_operator.planning.observed import JobView, dig, dig_list
+
+_JOB_LABEL = "batch.kubernetes.io/controller-uid"
+
+
+async def read_job(api: Api, namespace: str, name: str) -> JobView | None:
+    """Return a Job with its pods, if it exists. Raises ApiError."""
+    if (job := await api.get("Job", namespace, name)) is None:
+        return None
+    return JobView(job, await api.list("Pod", namespace, {_JOB_LABEL: str(dig(job, "metadata", "uid"))}))
 
 
 async def stalled_backup_jobs(api: Api, namespace: str, cron_job: Json, now: datetime) -> list[DeleteBackupJob]:
@@ -17,7 +26,7 @@ async def stalled_backup_jobs(api: Api, namespace: str, cron_job: Json, now: dat
     for reference in dig_list(cron_job, "status", "active"):
         name, uid = str(dig(reference, "name")), str(dig(reference, "uid"))
         # Pods first: one that is gone by now has been counted in the job's status.
-        pods = await api.list("Pod", namespace, {"batch.kubernetes.io/controller-uid": uid})
+        pods = await api.list("Pod", namespace, {_JOB_LABEL: uid})
         try:
             job = await api.get("Job", namespace, name)
         except ApiError as error:

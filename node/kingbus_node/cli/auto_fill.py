@@ -1,0 +1,40 @@
+"""The program of the operator's Job for ``failover.autoFill``. Operators of other releases rely on its arguments."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from kingbus_node.cli.client import with_client
+from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.options import FILE, ServerAddress
+from kingbus_node.cli.output import printable
+from kingbus_node.config.loader import configured_source
+from kingbus_node.jobs.changes.candidates.fill import FillRequest, fill_empty_server
+from kingbus_node.jobs.copies.attach import describe_lag
+from kingbus_node.jobs.copies.inputs import read_account
+from kingbus_node.util.addresses import Address
+
+
+@click.command()
+@click.argument("server", type=ServerAddress())
+@click.option("--config", type=FILE, required=True, help="The nodes' configuration file.")
+@click.option("--login", type=Path, required=True, help="A directory with an administrator's username and password.")
+@click.option("--user", required=True, help="The user with which the server replicates from the cluster.")
+@click.option("--password-file", type=FILE, required=True, help="That user's password.")
+@with_client
+@with_job
+def main(job: JobOptions, server: Address, login: Path, user: str, password_file: Path) -> None:
+    """Fill a listed server if it is empty."""
+    with job.running(server, again="The next attempt continues") as context:
+        if job.config is None or (settings := configured_source(job.config)) is None:
+            raise click.ClickException(f"{job.config} has no valid `source` section")
+        added = fill_empty_server(context, FillRequest(server, settings, login, read_account(user, password_file, "")))
+    for line in () if added.report is None else added.report.lines():
+        click.echo(printable(line))
+    click.echo(f"{server} is a replica of the cluster, {describe_lag(added.lag)}.")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,112 @@
+"""Fills a listed server that is empty, with nobody to ask. The operator runs this for ``failover.autoFill``.
+
+Unlike ``candidates add``, it changes none of the cluster's settings, never deletes or attaches existing data, and sends
+the administrator's password only to servers to which the nodes would send theirs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import read_password, read_user
+from kingbus_node.dbserver.dba.databases import is_empty, list_databases
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import run_while_read_only
+from kingbus_node.dbserver.managed.base import admin_settings
+from kingbus_node.dbserver.markers import replace_command
+from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.cluster_files.files import NodeAccount
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.add import AddReplicaResult, backup_or_source
+from kingbus_node.jobs.copies.attach import ReplicationAccount
+from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.journal import Command, unfinished_command
+from kingbus_node.jobs.copies.physical_copy import is_being_attached
+from kingbus_node.jobs.copies.replica import NewReplica
+from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.listing import list_some
+
+
+@dataclass(frozen=True, slots=True)
+class FillRequest:
+    server: Address
+    settings: SourceSettings  # the nodes'
+    login: Path  # a directory with the administrator's `username` and `password`
+    account: ReplicationAccount
+
+
+def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaResult:
+    """Fill an empty server, or continue an interrupted fill. Raises what `NewReplica` does, and AdminError."""
+    server, account, login = request.server, request.account, _verifying_login(request)
+    primary = context.client.primary()
+    if not primary.open or primary.promotion is not None:
+        raise OperationError(f"the source {primary.server} takes no writes, so it is not copied now", Reason.BUSY)
+    cluster = read_cluster(context.client)
+    with closing(DbaSession(login, server, context.observer, job=Job.FILL)) as session:
+        session.lock()
+        _refuse_data(session)
+
+        def check(options: FillOptions) -> None:
+            NewReplica(context, session, cluster, options).check(account)
+
+        replica = NewReplica(context, session, cluster, backup_or_source(context, server, FillOptions(), check))
+        report = replica.add(account, finish=lambda: _set_up_accounts(session, request.settings))
+        return AddReplicaResult(report, replica.lag)
+
+
+def _verifying_login(request: FillRequest) -> Login:
+    settings, files = request.settings, request.login
+    if request.server not in settings.servers:
+        raise OperationError(f"{request.server} is not listed in source.failover", Reason.SETTINGS)
+    # A pinned key is not enough: a server can accept a login without proving that it has the key.
+    if not (settings.get_public_key or settings.tls.mode == "verify-identity"):
+        raise OperationError(
+            f"the identity of {request.server} cannot be verified. Give the servers certificates from a CA, and set "
+            "source.tls.mode to VerifyIdentity",
+            Reason.SETTINGS,
+        )
+    own = {"user_file": files / "username", "password_file": files / "password", "get_public_key": True}
+    return Login.of_node(settings.model_copy(update=own))
+
+
+def _refuse_data(session: DbaSession) -> None:
+    """Raise OperationError unless the server is empty, or has only what an interrupted fill has put there."""
+    name, command = session.address, unfinished_command(session)
+    if command is Command.ADD and not is_being_attached(session):
+        return
+    if command is not None:
+        raise OperationError(f"`kingbus {command}` has not finished on {name}. Run it again", Reason.UNFINISHED)
+    if not is_empty(session):
+        raise OperationError(
+            f"{name} has data, in {list_some(list_databases(session), 3)}, so it was not changed. To replace that "
+            f"data, run {replace_command(name)}",
+            Reason.NOT_EMPTY,
+        )
+    refuse_if_in_use(session, session.variables(), (), Use.FENCED)
+
+
+def _set_up_accounts(session: DbaSession, settings: SourceSettings) -> None:
+    """Give the copy the nodes' current accounts. They are created outside the binlog, so a backup can lack them."""
+    planned = plan_accounts(ServerPlan(session), _node_accounts(settings), failover=True, resets_passwords=True)
+    for user, statements in planned.items():
+        session.observer.step(f"Set up the account {user} on {session.address}")
+        run_while_read_only(session, *statements)
+
+
+def _node_accounts(settings: SourceSettings) -> Iterator[NodeAccount]:
+    managing = admin_settings(settings)
+    reader, admin = read_user(settings), read_user(managing)
+    for user, file in {reader: settings.password_file, admin: managing.password_file}.items():
+        rewinds = user == admin and settings.failover.rejoin == "rewind"
+        roles = {"reads": user == reader, "manages": user == admin, "rewinds": rewinds}
+        yield NodeAccount(user, read_password(file), file or Path(), is_new=False, **roles)
