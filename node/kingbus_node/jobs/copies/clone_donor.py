@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import os
 import secrets
 import socket
 import ssl
@@ -17,7 +16,7 @@ from kingbus_node.jobs.copies.stored_clone import read_donor
 from kingbus_node.serve.channel import ClientChannel, DisconnectedError, PeerTimeoutError
 from kingbus_node.util import addresses
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.memory_file import create_memory_file
+from kingbus_node.util.memory_file import secret_file
 from kingbus_node.util.pki import issue_ca, key_to_pem, to_pem
 from kingbus_node.util.startup import reusing_buffers
 from kingbus_node.util.threads import in_thread
@@ -174,9 +173,8 @@ class CloneDonor:
 
 
 def _one_time_tls() -> ssl.SSLContext:
-    """Return a context with a new certificate, whose key reaches no disk."""
+    """Return a context with a new certificate, whose key stays on no disk."""
     identity, context = issue_ca("Kingbus clone"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with os.fdopen(create_memory_file("pem"), "wb", buffering=0) as file:
-        file.write(to_pem(identity.certificate) + key_to_pem(identity.key))
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    with secret_file("pem", to_pem(identity.certificate)) as chain, secret_file("pem", key_to_pem(identity.key)) as key:
+        context.load_cert_chain(chain.path, key.path)
     return context

@@ -24,7 +24,7 @@ def tool_output(process: subprocess.Popen[bytes], size: int) -> Iterator[Iterato
     """
     assert process.stdout is not None
     pipe, pause = process.stdout, 0.0
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError, AttributeError):  # only Linux can resize a pipe
         fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
         pause = _PAUSE
 

@@ -173,4 +173,6 @@ class ClientProcess:
 
 
 def _unread_bytes(pipe: IO[bytes]) -> int:
-    return int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)
+    """Return the bytes in a pipe, given its writing end. Linux reports them by FIONREAD, and macOS as the size."""
+    count = int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)
+    return count or os.fstat(pipe.fileno()).st_size
