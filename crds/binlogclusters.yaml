@@ -421,6 +421,73 @@ spec:
                         - Clean
                         - Rewind
                         default: Manual
+                      autoFill:
+                        description: Fill each listed server that is empty, and make it a replica. A server that has data
+                          is never changed. It needs tls.mode VerifyIdentity, or getPublicKey. Ignored with mode Off.
+                        type: object
+                        properties:
+                          credentialsSecretRef:
+                            description: Secret with the keys username and password of an administrator, such as root. The
+                              login must work on the source and on a new, empty server. Only the Job gets it, and the nodes
+                              do not.
+                            type: object
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                type: string
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                minLength: 1
+                                maxLength: 253
+                              username:
+                                description: The account's name, for a Secret that holds only its password.
+                                type: string
+                                pattern: ^\S([^\r\n]*\S)?$
+                                minLength: 1
+                                maxLength: 80
+                              usernameKey:
+                                description: 'The Secret''s key with the account''s name. Default: username.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                              passwordKey:
+                                description: 'The Secret''s key with the password. Default: password. With this field, username
+                                  or usernameKey, pods get none of the Secret''s other passwords.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                            required:
+                            - name
+                            x-kubernetes-validations:
+                            - rule: '!has(self.username) || !has(self.usernameKey)'
+                              message: 'username and usernameKey exclude each other: remove one of them'
+                              fieldPath: .usernameKey
+                          toolImage:
+                            description: An image with the mysql or mariadb client, which loads a dump. Use the image of your
+                              servers.
+                            type: string
+                            pattern: ^\S+$
+                            minLength: 1
+                            maxLength: 512
+                          user:
+                            description: 'The user with which a filled server replicates from the cluster: a key of access.usersSecretRef.'
+                            type: string
+                            pattern: ^[a-zA-Z0-9_-][-a-zA-Z0-9_.]*$
+                            maxLength: 80
+                            default: repl
+                          resources:
+                            description: 'Resource requests and limits of the Job''s containers. Default: 100m CPU and 256Mi
+                              requested.'
+                            properties: {claims: {items: {properties: {name: {type: string}, request: {type: string}}, type: object},
+                                type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object},
+                              requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}}
+                            type: object
+                            nullable: true
+                        required:
+                        - credentialsSecretRef
+                        - toolImage
+                        nullable: true
                       keepKeys:
                         description: Set by `kubectl kingbus candidates` when it adds a public key. Removing one of source.publicKeys
                           then needs a higher revision too.
@@ -499,6 +566,10 @@ spec:
                   message: 'with failover, source.endpoints must name exactly one server: keep the current source there, and
                     move the others to failover.candidates'
                   fieldPath: .endpoints
+                - rule: '!has(self.failover.autoFill) || self.tls.mode == ''VerifyIdentity'' || self.getPublicKey'
+                  message: 'source.failover.autoFill must verify a new server, whose public key is not known yet: give the
+                    servers certificates from a CA and set source.tls.mode to VerifyIdentity. On a trusted network, set getPublicKey'
+                  fieldPath: .failover
                 - rule: self.failover.mode == 'Off' || self.semiSync
                   message: 'source.failover needs source.semiSync, without which a failover can lose commits: set it to true'
                   fieldPath: .semiSync
@@ -1925,6 +1996,9 @@ spec:
               message: 'replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below
                 it'
               fieldPath: .replicas
+            - rule: '!has(self.source.failover.autoFill) || has(self.access.usersSecretRef)'
+              message: 'source.failover.autoFill needs a user with which a filled server replicates: set access.usersSecretRef'
+              fieldPath: .access
             - rule: '!has(self.source.serverId) || !has(self.access.serverId) || self.source.serverId != self.access.serverId'
               message: 'source.serverId and access.serverId must differ: the source sees the first, and replicas see the second'
               fieldPath: .access
@@ -2123,7 +2197,7 @@ spec:
                   - message
               conditions:
                 description: Ready, QuorumHealthy, SourceConnected, Progressing and Degraded. With source.failover also Protected
-                  and SourceRoutable, and with an archive also Archived.
+                  and SourceRoutable, with its autoFill also Filled, and with an archive also Archived.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:
@@ -2133,8 +2207,8 @@ spec:
                   type: object
                   properties:
                     type:
-                      description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable
-                        or Archived.
+                      description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable,
+                        Filled or Archived.
                       type: string
                       maxLength: 316
                     status:
