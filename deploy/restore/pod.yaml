@@ -61,7 +61,7 @@ spec:
     - {name: tools, emptyDir: {}}
     - {name: login, secret: {secretName: orders-restore}}  # my.cnf, with an administrator of that server
     - {name: tmp, emptyDir: {}}
-    - {name: config, configMap: {name: orders-config}}
+    - {name: config, configMap: {name: orders-restore}}  # kingbus.yaml. The cluster needs the name orders-config
     - {name: archive, secret: {secretName: orders-archive, optional: true}}
     - {name: archive-keys, secret: {secretName: orders-archive-key, optional: true}}
     - {name: archive-tls, secret: {secretName: orders-archive-ca, optional: true, items: [{key: ca.crt, path: ca.crt}]}}

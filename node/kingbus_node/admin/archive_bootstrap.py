@@ -8,6 +8,8 @@
 4. If several nodes get the command, the object store picks one: each first tries to create the same claim object. The
    claim holds until more binlogs are archived, however long that takes, since the new cluster may be waiting for voters
    or for the store. So its name has the last binlog position, which a cluster's own entries do not change.
+
+With ``continue_archive``, the cluster starts empty only once the store has shown that it holds no binlogs.
 """
 
 from __future__ import annotations
@@ -29,18 +31,20 @@ from kingbus_node.api.cluster import BootstrapResult
 from kingbus_node.archive.cache import unpack
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
-from kingbus_node.archive.select_archive import open_archive
+from kingbus_node.archive.ranges import end_state
+from kingbus_node.archive.select_archive import NoArchiveError, open_archive
 from kingbus_node.cluster.bootstrap import CLAIM_SECONDS
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
+from kingbus_node.ingest.source_choice import describe_choices
 from kingbus_node.ingest.switch import COMMIT_TIMEOUT, as_rejection
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import Changes, Metadata, Part, StoredArchive
+from kingbus_node.store.metadata import Changes, ContinuedArchive, Metadata, Part, StoredArchive
 from kingbus_node.store.state import LogState
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.errors import CommandRejected
@@ -112,7 +116,11 @@ class Bootstrap:
             return BootstrapResult(cluster.cluster_id, str(cluster.incarnation))
         cluster.bootstrapper.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
         cluster_id = request.cluster_id or str(uuid.uuid4())
-        catalog = open_archive(config.archive, request.archive, latest=True)
+        if (catalog := _find_archive(config, request)) is None:
+            self.progress = "the archive holds no binlogs: starting with an empty log"
+            deadline = time.monotonic() + COMMIT_TIMEOUT
+            created = cluster.bootstrapper.bootstrap(cluster_id=cluster_id, voters=request.voters, deadline=deadline)
+            return BootstrapResult(created.cluster_id, str(created.incarnation))
         newest = self._check_idle(catalog, None)
         deadline = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _MAX_WATCH)
         only = Member(cluster.address, incarnation=cluster.incarnation, name=cluster.name)
@@ -127,8 +135,9 @@ class Bootstrap:
         unpack(self._staging, first, entries)
         with closing(Log.open(self._staging, segment_bytes=config.storage.segment_bytes)) as log:
             end = _download_into(log, catalog, newest.last, report)
+            metadata = _new_metadata(config, end, cluster_id, catalog, is_unattended=request.continue_archive)
             own = (
-                Entry(Kind.STATE, meta=Meta(json=_new_metadata(config, end, cluster_id, catalog))),
+                Entry(Kind.STATE, meta=Meta(json=metadata)),
                 Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), request.voters).encode())),
             )
             log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
@@ -157,7 +166,8 @@ class Bootstrap:
             self._growing.add(name)
             raise CommandRejected(
                 f"archive {name} has grown, so its cluster is still running: refusing to bootstrap a second one. If "
-                "all its nodes have been permanently lost since, restart this node and try again"
+                "all its nodes have been permanently lost since, restart this node and try again. If this is to be a "
+                "separate cluster, give it another archive.url"
             )
         return newest
 
@@ -175,6 +185,17 @@ class Bootstrap:
                 f"a cluster was already bootstrapped from this archive, on {found.decode(errors='replace')!r}: add "
                 f"this node to it. If all its disks are permanently lost, delete {name} in {bucket.url} and try again"
             )
+
+
+def _find_archive(config: Config, request: BootstrapRequest) -> ArchiveCatalog | None:
+    """Return the archive to continue, or None if the request allows an empty log and there are no binlogs."""
+    if request.from_archive:
+        return open_archive(config.archive, request.archive, latest=True)
+    try:
+        catalog = open_archive(config.archive, latest=True)
+    except NoArchiveError:
+        return None
+    return None if end_state(catalog).file is None else catalog
 
 
 def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, bytes]:
@@ -206,21 +227,25 @@ def _download_into(log: Log, catalog: ArchiveCatalog, last: int, report: Callabl
     return log.tail_state
 
 
-def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveCatalog) -> Changes:
+def _new_metadata(
+    config: Config, end: LogState, cluster: str, catalog: ArchiveCatalog, *, is_unattended: bool
+) -> Changes:
     """Return the metadata that replaces the old cluster's.
 
     The old cluster acknowledged commits that this log lacks, so no server is protected. It may also have changed its
     source in its last seconds. Replicating from the old source would then acknowledge the commits that wait there, and
     make it writable. If that is possible, replication stays stopped until an administrator names the source.
+    It always does if `is_unattended`: nobody has asked for this archive, so the servers may be new and empty.
     """
     parts = [*(part for part in catalog.parts if part.first <= end.index), Part(secrets.token_hex(8), end.index + 1)]
     metadata = Metadata.archive.to(StoredArchive(cluster, parts)) | Metadata.cluster_uuid.to(str(uuid.uuid4()))
     metadata |= Metadata.protected.to(()) | Metadata.promotion.to(None)
+    metadata |= Metadata.foreign_archives.to(()) | Metadata.source_starts.to(None)
     promotes = config.source.failover.mode != "off" or end.metadata.writable is not None
-    if promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:
-        metadata |= Metadata.settings.to(settings.with_stopped(config, end.metadata, True)) | Metadata.writable.to(
-            False
-        )
+    if is_unattended or promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:
+        metadata |= Metadata.settings.to(settings.with_stopped(config, end.metadata, True))
+        continued = ContinuedArchive(catalog.parts[-1].name, end.metadata.settings.switches)
+        metadata |= Metadata.writable.to(False) | Metadata.continued_archive.to(continued)
     return metadata
 
 
@@ -242,8 +267,7 @@ def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:
     )
     warnings = [extent]
     if state.metadata.settings.stopped:
-        warnings.append(
-            f"replication is stopped. The last known source is {settings.first_endpoint(config, state.metadata)}: if "
-            "it still is the source, run `kingbus source start`. If another was promoted, run `kingbus source switch`"
-        )
+        source = settings.first_endpoint(config, state.metadata)
+        advice = describe_choices(config, state.metadata) or "To resume, run `kingbus source start`"
+        warnings.append(f"replication is stopped. The last known source is {source}. {advice}")
     return warnings

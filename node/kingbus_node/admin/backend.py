@@ -30,6 +30,7 @@ from kingbus_node.failover.history import last_failover, later_promotion
 from kingbus_node.failover.state import is_primary
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.source_choice import describe_choices, undecided_archives
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.latency import LatencyHistogram
@@ -222,6 +223,9 @@ class NodeBackend:
         view = replace(view, last_backup=stored.last_backup, last_backup_id=stored.last_backup_id or None)
         verified, latest = map(_verification_view, (stored.last_verified, stored.last_verification))
         view = replace(view, last_verified=verified, last_verification=latest)
+        metadata = self.log.state.metadata
+        foreign, choices = undecided_archives(metadata), describe_choices(self.config, metadata)
+        view = replace(view, foreign=foreign, awaits_source=metadata.awaits_source, choices=choices)
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:

@@ -56,6 +56,11 @@ class BootstrapRequest(_Body):
     )
     from_this_log: bool = _former_flag("force_new_cluster")
     from_archive: bool = Field(default=False, description="Restore the log from the archive after all disks are lost.")
+    continue_archive: bool = Field(
+        default=False,
+        description="If `archive.url` holds binlogs, restore the log from them, and wait until an administrator names "
+        "the source. Otherwise start with an empty log.",
+    )
     archive: str | None = Field(
         default=None, pattern=r"^[A-Za-z0-9-]{1,64}$", description="The archive's name, if `archive.url` holds several."
     )

@@ -72,9 +72,10 @@ class CommandHandlers:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "archive requires from_archive")
 
         def bootstrap() -> BootstrapResult:
-            if body.from_archive and request.query.get("progress") == "true":
+            reads_archive = body.from_archive or (body.continue_archive and self._node.archive is not None)
+            if reads_archive and request.query.get("progress") == "true":
                 return self._node.bootstrap_from_archive(body, _PROGRESS_SECONDS)
-            if body.from_archive:
+            if reads_archive:
                 return self._node.bootstrap_from_archive(body)
             if forced:
                 created = self._commands.bootstrap_from_log()

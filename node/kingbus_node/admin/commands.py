@@ -194,8 +194,13 @@ class AdminCommands:
     @_on_leader("start_source")
     def start_source(self) -> None:
         action = "replication from the source is being started"
+        if self._log.state.metadata.awaits_source:
+            self._cluster.leader_term()
+            self._switcher.check_last_source()
         leader_term = self._change_settings(
-            action, lambda metadata: settings.with_stopped(self._config, metadata, value=False)
+            action,
+            lambda metadata: settings.with_stopped(self._config, metadata, value=False),
+            Metadata.continued_archive.to(None),
         )
         self._await_source(leader_term)
 

@@ -69,6 +69,9 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "last_backup_id": "The id of that backup, or null.",
         "last_verified": "The newest success of `kingbus backup verify`; null if none is known.",
         "last_verification": "The newest result of that command, whatever its outcome, or null.",
+        "foreign": "The names of other clusters' archives at the URL about which an administrator must decide.",
+        "awaits_source": "The cluster continues such an archive, and has no source until an administrator names one.",
+        "choices": "Describes the ways forward; empty if `foreign` is.",
     },
     "BackupVerification": {
         "backup": "The id of the backup that was loaded.",

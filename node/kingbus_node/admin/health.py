@@ -111,7 +111,10 @@ def _unready_reasons(status: Status) -> list[str]:
 def _findings(status: Status) -> Iterator[Finding]:
     """Yield the findings of a node that has a quorum and a leader, the most serious first."""
     nodes = [status.node]
-    if status.role == "leader":
+    yield from _foreign_archive_findings(status)
+    if status.archive is not None and status.archive.awaits_source and not status.awaited_voters:
+        yield from _member_findings(status.members)  # the advice about the servers would need a source
+    elif status.role == "leader":
         yield from _with_next_failover(status, [*_progress_findings(status), *_source_findings(status)])
         yield from _member_findings(status.members)
         is_protected = status.protected is not None and status.protected.state == "protected"
@@ -140,6 +143,15 @@ def _findings(status: Status) -> Iterator[Finding]:
         yield Finding(f"copying the log from {status.copying.peer}", nodes=nodes)
     elif not status.ready:
         yield from (Finding("not serving replicas", reason, nodes=nodes) for reason in _unready_reasons(status))
+
+
+def _foreign_archive_findings(status: Status) -> Iterator[Finding]:
+    if (archive := status.archive) is None or not archive.foreign or status.awaited_voters:
+        return
+    summary = "this new cluster found another cluster's archive"
+    if archive.awaits_source:
+        summary = "this cluster continues another cluster's archive, and has no source yet"
+    yield Finding(summary, f"{', '.join(archive.foreign)} in {archive.url}", archive.choices)
 
 
 def _progress_findings(status: Status) -> Iterator[Finding]:

@@ -51,6 +51,9 @@ class ArchiveStatus:
     last_backup_id: str | None = None
     last_verified: BackupVerification | None = None
     last_verification: BackupVerification | None = None
+    foreign: Sequence[str] = ()
+    awaits_source: bool = False
+    choices: str = ""
 
 
 @dataclass(frozen=True, slots=True)

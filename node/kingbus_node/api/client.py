@@ -59,13 +59,16 @@ class AdminClient(AdminConnection):
         *,
         force_new_cluster: bool = False,
         from_archive: bool = False,
+        continue_archive: bool = False,
         archive: str | None = None,
     ) -> BootstrapResult:
-        """With `from_archive`, repeat the call while the result is ``fetching``."""
+        """With `from_archive` or `continue_archive`, repeat the call while the result is ``fetching``."""
         body: dict[str, object] = {"from_this_log": True} if force_new_cluster else {"voters": voters}
         if from_archive:
             body |= {"from_archive": True, "archive": archive}
-        path = "/v1/init?progress=true" if from_archive else "/v1/init"
+        if continue_archive:
+            body["continue_archive"] = True
+        path = "/v1/init?progress=true" if from_archive or continue_archive else "/v1/init"
         return self._typed(BootstrapResult, self._command("POST", path, body))
 
     def refuse_if_cluster_exists(self) -> None:

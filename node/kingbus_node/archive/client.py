@@ -32,6 +32,7 @@ class ArchiveClient:
         self.directory = task.cache_directory
         self.url = config.archive.url
         self.state = ArchiveState()
+        self.on_foreign: Callable[[Sequence[str]], None] = lambda _names: None  # may raise RetryLaterError
         self._process = ChildProcess("archive", "kingbus_node.archive.worker", task, self)
         self._changed = threading.Condition()
         self._control: ControlSocket | None = None  # None while no process is ready
@@ -47,7 +48,7 @@ class ArchiveClient:
         self._process.join(time.monotonic() + _EXIT_TIMEOUT)
 
     def child_ready(self, _child: ChildProcess, control: ControlSocket) -> None:
-        control.serve({ArchiveReports: self})
+        control.serve({ArchiveReports: self}, (RetryLaterError,))
         with self._changed:
             control.notify(ArchiveCommands.set_parts, *self._parts)
             self._control = control
@@ -58,6 +59,13 @@ class ArchiveClient:
 
     def report(self, state: ArchiveState) -> None:
         self.state = state
+
+    def record_foreign(self, names: Sequence[str]) -> None:
+        self.on_foreign(names)
+
+    def names(self) -> list[str]:
+        """Return the names of all archives at the URL. Raises RetryLaterError."""
+        return self._call(_TIMEOUT, ArchiveCommands.names)
 
     def set_parts(self, parts: Sequence[Part], *, writes: bool) -> None:
         """Send the archive's current parts to the archive process. `writes` is true on the node that should upload."""

@@ -14,7 +14,7 @@ import secrets
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from itertools import islice
 from typing import Final
@@ -26,6 +26,7 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Kind
@@ -44,6 +45,7 @@ _MAX_SAMPLES: Final = 3600  # the most samples of the source's time to keep whil
 _STALL_TIMEOUT: Final = 60.0  # seconds of unknown progress before it is reported: a file system can hang
 _INTERVAL: Final = 1.0
 _TIMEOUT: Final = 10.0
+_FOREIGN_INTERVAL: Final = 5.0  # seconds between listings while status reports another cluster's archive
 
 
 def _conflict_message(url: str | None) -> str:
@@ -82,6 +84,7 @@ class ArchiveController:
         """On the leader: the time (Unix seconds) up to which all of the source's commits are archived."""
         self._check_interval = CHECK_INTERVALS * interval
         self._next_check = time.monotonic() + self._check_interval
+        self._next_foreign_check = 0.0
         self._lost: set[int] = set()  # entries that were missing at the last check
         self._skipped: int | None = None  # the last skip that was reported as a gap
         self._missed: int | None = None  # an entry that a reader on any node could not find
@@ -94,6 +97,7 @@ class ArchiveController:
             threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
             for name, work in (("archiving", self._reconcile), ("archive-survey", self._check_store))
         ]
+        archive.on_foreign = self._record_foreign
         rpc.register(cluster, _MISSING_RPC, self._handle_missing)
         rpc.register(cluster, _FILES_RPC, self._handle_files)
 
@@ -131,6 +135,23 @@ class ArchiveController:
         logger.error("%s", text)
         value = Metadata.archive_gap.to(ArchiveGap(int(time.time()), text))
         self._metadata.update(self._cluster.leader_term(), lambda _: value, time.monotonic() + _TIMEOUT)
+
+    def _record_foreign(self, names: Sequence[str]) -> None:
+        """Commit the names of the other clusters' archives that status reports. Raises RetryLaterError."""
+        # A cluster that was forced from another one's log has that history, and is meant to upload beside it.
+        change = Metadata.foreign_archives.to(() if is_successor(self._cluster.cluster_id) else names)
+        try:
+            self._metadata.commit(self._cluster.leader_term(), lambda _: change, "the list of other archives")
+        except ConsensusError as error:
+            raise RetryLaterError(str(error)) from error
+
+    def _forget_moved_archives(self) -> None:
+        """Stop reporting the other clusters' archives that are no longer at this cluster's URL."""
+        known = self._log.state.metadata.foreign_archives
+        if known and self._cluster.is_leader and time.monotonic() >= self._next_foreign_check:
+            self._next_foreign_check = time.monotonic() + _FOREIGN_INTERVAL
+            if len(left := sorted(set(known).intersection(self._archive.names()))) < len(known):
+                self._record_foreign(left)
 
     def _run(self, work: Callable[[], None]) -> None:
         last_error = ""
@@ -187,6 +208,7 @@ class ArchiveController:
         state = self._log.state
         if state.metadata.archive is None:
             return
+        self._forget_moved_archives()
         if state.file is not None and state.file.start_index < self._log.first_index:
             return  # a new data directory, which does not know yet where that file ends
         if files := unlisted_files(self._log.directory, state, self._files_before):

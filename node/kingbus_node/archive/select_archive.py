@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -29,6 +30,12 @@ class _Archive(NamedTuple):
     newest: ObjectMetadata
     end: LogState
 
+    @property
+    def cluster(self) -> str | None:
+        """The id of the cluster that writes it; None until it has uploaded the metadata that names this archive."""
+        stored = self.end.metadata.archive
+        return stored.cluster if stored is not None and self.parts[-1] in stored.parts else None
+
     def supersedes(self, other: _Archive) -> bool:
         """Return whether this archive continues `other` and has all its transactions, even those added later."""
         if other.parts[-1] not in self.parts[:-1]:
@@ -41,8 +48,11 @@ class _Archive(NamedTuple):
         return ours is not None and theirs is not None and ours.flavor is theirs.flavor and ours.covers(theirs)
 
 
-def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: bool = False) -> ArchiveCatalog:
-    """Open the archive called `name`, or else the only one at ``archive.url`` that no later archive supersedes. With
+def open_archive(
+    settings: ArchiveSettings, name: str | None = None, own_cluster: Callable[[], str] = str, *, latest: bool = False
+) -> ArchiveCatalog:
+    """Open the archive called `name`, or else that of the own cluster, or else the only one at ``archive.url`` that no
+    later archive supersedes. `own_cluster` returns a cluster id or '', and is called only if there are several. With
     `latest`, a named archive must not be superseded either. Raises RestoreError or BucketError.
     """
     if settings.url is None:
@@ -50,6 +60,7 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
     bucket, keys = PatientBucket(settings), Keys.read(settings.encryption.key_file)
     found: dict[str, _Archive] = {}
     cold: dict[str, ColdObjectError] = {}
+    damage: ObjectError | None = None
     directories = bucket.directories() if name is None or latest else [name]
     catalogs = {part_name: ArchiveCatalog(bucket, keys, [Part(part_name, 1)]) for part_name in directories}
     for part_name, catalog in catalogs.items():
@@ -60,15 +71,22 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
             cold[part_name] = error
         except ObjectError as error:
             if name in (None, part_name):
-                advice = ". Use --archive to choose another archive" if found else ""
-                raise RestoreError(error.with_advice + advice) from error
+                damage = damage or error
+    cluster = own_cluster() if name is None and len(catalogs) > 1 else ""
+    if cluster and (own := {part_name: item for part_name, item in found.items() if item.cluster == cluster}):
+        found, cold, damage = own, {}, None
+    if damage is not None:
+        advice = ". Use --archive to choose another archive" if found else ""
+        raise RestoreError(damage.with_advice + advice) from damage
     continued = {part.name for item in found.values() for part in item.parts[:-1]}
     for part_name, cold_error in cold.items():
         if part_name == name or (name is None and part_name not in continued):
             raise RestoreError(
                 f"{cold_error}" + "".join(f", or choose --archive {item}" for item in found)
             ) from cold_error
-    names = [part_name for part_name, old in found.items() if not any(new.supersedes(old) for new in found.values())]
+    names = _latest(found)
+    if name is None:  # a cluster that never reached its source leaves an archive without binlogs
+        names = [item for item in names if found[item].end.file is not None] or names
     if name is None and len(names) == 1:
         name = names[0]
     if name is None or name not in names:
@@ -85,6 +103,27 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
             )
         raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends)}: choose with --archive")
     return ArchiveCatalog(bucket, keys, found[name].parts, catalogs.values())
+
+
+def with_binlogs(catalog: ArchiveCatalog, names: Sequence[str]) -> list[str]:
+    """Return those of the archives beside `catalog` that hold binlogs, or may, and that no other of them supersedes.
+    Raises BucketError.
+    """
+    found: dict[str, _Archive] = {}
+    unreadable = []
+    for name in names:
+        try:
+            item = _inspect(ArchiveCatalog(catalog.bucket, catalog.keys, [Part(name, 1)]))
+        except (ObjectError, ColdObjectError):
+            unreadable.append(name)
+        else:
+            if item is not None and item.end.file is not None:
+                found[name] = item
+    return sorted([*unreadable, *_latest(found)])
+
+
+def _latest(found: Mapping[str, _Archive]) -> list[str]:
+    return [name for name, old in found.items() if not any(new.supersedes(old) for new in found.values())]
 
 
 def _inspect(catalog: ArchiveCatalog) -> _Archive | None:

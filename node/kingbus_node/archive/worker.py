@@ -21,6 +21,7 @@ from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.errant import fetch_errant, store_errant
 from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.format import Keys, ObjectError
+from kingbus_node.archive.select_archive import with_binlogs
 from kingbus_node.archive.timeline import FileStart, file_start, oldest_file_object
 from kingbus_node.archive.uploader import CHECK_INTERVALS, CommitTimes, ConflictError, GapError, Uploader
 from kingbus_node.archive.verification_records import VerificationRecord, last_verified
@@ -29,12 +30,13 @@ from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreErr
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
-from kingbus_node.util.control import ControlClosedError, ControlSocket
+from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
 
 logger = logging.getLogger("kingbus_node.archive.worker")
 
 _IDLE_PAUSE: Final = 0.1
 _REPORT_INTERVAL: Final = 1.0
+_RECORD_TIMEOUT: Final = 15.0
 _MAX_RETRY_PAUSE: Final = 10.0
 """Longest pause in seconds after an object store error, and so the longest that status lags behind a recovery."""
 _BACKUP_INTERVALS: Final = 6  # how often the leader lists the backups, in ``archive.interval``
@@ -107,6 +109,9 @@ class ArchiveWorker:
     def evict(self, index: int) -> None:
         self._open_cache().evict(index)
 
+    def names(self) -> list[str]:
+        return archive_names(self._open_cache().catalog.bucket)
+
     def oldest(self, index: int) -> int | None:
         cache = self._open_cache()
         found = cache.catalog.oldest(index)
@@ -153,7 +158,7 @@ class ArchiveWorker:
                 catalog = self._open_cache().catalog
                 if uploader is None:
                     catalog.bucket.probe()
-                    _warn_of_second_archive(catalog)
+                    self._report_foreign(catalog)
                     logger.info("archiving binlogs to %s, as archive %s", catalog.bucket.url, part)
                     interval = self._task.settings.interval
                     uploader = Uploader(self._task.log, self._watermark, catalog, self._times, interval)
@@ -186,6 +191,23 @@ class ArchiveWorker:
                 state.error, pause, uploader = repr(error), backoff.next(), None
             with self._changed:
                 self._changed.wait_for(lambda: state is not self._upload_state, pause)
+
+    def _report_foreign(self, catalog: ArchiveCatalog) -> None:
+        """Have the cluster record the unrelated archives at its URL. That must precede its first upload, because
+        nothing tells afterwards which archive was there first. Raises StoreError.
+        """
+        names = archive_names(catalog.bucket)
+        if any(part.name in names for part in catalog.parts) or not (foreign := with_binlogs(catalog, names)):
+            return
+        logger.warning(
+            "starting a second archive, %s, beside %s in %s. To continue a lost cluster instead, see "
+            "docs/tasks/recover-from-total-loss.md",
+            *(catalog.parts[-1].name, ", ".join(foreign), catalog.bucket.url),
+        )
+        try:
+            self._core.call(_RECORD_TIMEOUT, ArchiveReports.record_foreign, foreign)
+        except CallError as error:
+            raise RetryLaterError(str(error)) from error
 
     def _check_loop(self) -> None:
         """Retry failed reads, and on the leader find out how far back the archive reaches."""
@@ -296,20 +318,6 @@ def _verifications(catalog: ArchiveCatalog, known: dict[str, VerificationRecord]
     known.clear()
     known.update((record.id, record) for record in records)
     return [record for record in records if any(part.name == record.archive for part in catalog.parts)]
-
-
-def _warn_of_second_archive(catalog: ArchiveCatalog) -> None:
-    """Log a warning if this cluster is about to store its first object beside an unrelated archive."""
-    try:
-        names = archive_names(catalog.bucket)
-    except BucketError:
-        return  # the writer reports it, if it is affected too
-    if names and not any(part.name in names for part in catalog.parts):
-        logger.warning(
-            "starting a second archive, %s, beside %s in %s. To continue a lost cluster instead, see "
-            "docs/tasks/restore-a-cluster.md",
-            *(catalog.parts[-1].name, ", ".join(names), catalog.bucket.url),
-        )
 
 
 if __name__ == "__main__":

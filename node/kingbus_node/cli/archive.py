@@ -103,6 +103,7 @@ def _describe_verification(result: BackupVerification) -> str:
 @node_file_option
 @archive_option
 @output_option
+@with_client
 @with_job
 def verify(job: JobOptions, when: str | None, until: str | None, form: Format) -> None:
     """Read the archive, and report what can be restored and what is missing or corrupt.

@@ -207,6 +207,7 @@ def _create(job: JobOptions, request: BackupRequest, form: Format, period: float
 @node_file_option
 @archive_option
 @output_option
+@with_client
 @with_job
 def list_(job: JobOptions, form: Format) -> None:
     """List the backups, and the times that each can restore with the archived binlogs.
@@ -299,6 +300,7 @@ def _verified(item: ListedBackup) -> str:
 @archive_option
 @cache_dir_option
 @output_option
+@with_client
 @with_job
 def verify(
     job: JobOptions,

@@ -32,6 +32,9 @@ def member_row(member: Member) -> list[str]:
 )
 @click.option("--from-this-log", is_flag=True, hidden=True)  # the former name of --force-new-cluster
 @click.option("--from-archive", is_flag=True, help="Bootstrap from the archive after all disks are lost.")
+@click.option(
+    "--continue-archive", is_flag=True, help="Bootstrap from the archive if it holds binlogs, and otherwise empty."
+)
 @archive_option
 @output_option
 @with_client
@@ -44,6 +47,7 @@ def init(
     force_new_cluster: bool,
     from_this_log: bool,
     from_archive: bool,
+    continue_archive: bool,
 ) -> None:
     """Bootstrap a new cluster on one node. Then add the other nodes with `kingbus members add`.
 
@@ -52,17 +56,25 @@ def init(
 
     With --from-archive, an empty node continues where the archive ends, with the same files, positions and GTIDs. This
     can take minutes. The source supplies what the archive lacks, and replicas need no change.
+
+    Use --continue-archive in scripts. If it finds an archive, the cluster routes applications to no server until you
+    name the source, so that an empty database cannot take the place of a lost one.
     """
     force_new_cluster = force_new_cluster or from_this_log
-    if force_new_cluster and (voters is not None or from_archive):
-        other = "--from-archive" if from_archive else "--voters"
+    if force_new_cluster and (voters is not None or from_archive or continue_archive):
+        other = "--from-archive" if from_archive else "--continue-archive" if continue_archive else "--voters"
         raise click.UsageError(f"--force-new-cluster cannot be combined with {other}")
     if archive is not None and not from_archive:
         raise click.UsageError("--archive requires --from-archive")
     client.refuse_if_cluster_exists()
     client.use_first_node()
     bootstrap = partial(
-        client.bootstrap, voters or 1, force_new_cluster=force_new_cluster, from_archive=from_archive, archive=archive
+        client.bootstrap,
+        voters or 1,
+        force_new_cluster=force_new_cluster,
+        from_archive=from_archive,
+        continue_archive=continue_archive,
+        archive=archive,
     )
     shown = ""
     while (result := bootstrap()).fetching:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.job import JobOptions, with_job
@@ -90,6 +91,7 @@ _PORT: Final = 3307
     help="Write the SQL for the server to FILE, with a one-time account. The file is deleted when this command ends.",
 )
 @output_option
+@with_client
 @with_job
 def restore(
     job: JobOptions,
@@ -120,7 +122,8 @@ def restore(
 
     Without --into, only serve the binlogs up to the target, and print the SQL with which a server replays them.
 
-    No running cluster is needed. Without a target, the restore ends where the archive does.
+    No running cluster is needed. Without a target, the restore ends where the archive does. The cluster is
+    asked which archive is its own if there are several, and whether it waits for one of its servers to be restored.
     """
     if into is None and (skip_gtid or backup is not None or accept_differences or job.dry_run or job.defaults_file):
         raise click.UsageError("--skip-gtid, --backup, --accept-differences, --dry-run and --defaults-file need --into")

@@ -23,6 +23,7 @@ from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, Serv
 from kingbus_node.dbserver.errors import Refused as SourceRefused
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.preflight import Preflight, check_gtid_reuse, run_preflight
+from kingbus_node.ingest.source_choice import describe_recovery
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
@@ -125,6 +126,30 @@ class SourceSwitcher:
             self._ingest.ask_source("untold", MAX_QUEUE_TIME)  # the last chance to query the old source
             with self.paused(leader_term):
                 self.switch_paused(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
+
+    def check_last_source(self) -> None:
+        """Reject the archive's last source unless it has the log's transactions. Once a cluster that awaits its source
+        has been started, failover no longer allows a switch to the right server.
+        """
+        state = self._log.state
+        current = settings.effective_settings(self._config, state.metadata)
+        replica = ReplicaIdentity(current.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
+        try:
+            result = run_preflight(
+                current, replica, state.flavor, state.executed, deleted_domains(self._log), state.unlogged
+            )
+            if state.metadata.by_position:
+                refuse_other_server(state, result.info)
+        except ServerError as error:
+            advice = describe_recovery(self._config)
+            raise CommandRejected(f"cannot replicate from the archive's last source: {error}. {advice}") from error
+        if result.missing not in ("", state.metadata.settings.accept_missing):
+            raise self._lacks_archived(result)
+
+    def _lacks_archived(self, result: Preflight) -> CommandRejected:
+        advice = describe_recovery(self._config)
+        text = f"{result.endpoint} lacks {result.missing}, which the archive holds. {advice}"
+        return CommandRejected(text, missing=result.missing)
 
     def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
         """Reject a switch to another server while failover is on: only a promotion fences the old source first.
@@ -235,6 +260,8 @@ class SourceSwitcher:
                         "Switch to a server that matches the log, or use --reset-log and rebuild the replicas",
                         missing=result.missing,
                     )
+                if state.metadata.awaits_source:
+                    raise self._lacks_archived(result)
                 at = f"It is at {result.position}. " if result.position else ""
                 raise CommandRejected(
                     f"{result.endpoint} lacks {result.missing}, which the log holds. {at}"

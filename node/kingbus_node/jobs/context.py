@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
 from kingbus_node.api.client import AdminClient
+from kingbus_node.api.connection import DEFAULT_URL, AdminError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.config.schema import ArchiveReaderConfig
@@ -15,6 +17,7 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.location import ClusterDirectory
+from kingbus_node.kube.api import expected_cluster
 
 
 @dataclass(frozen=True)
@@ -50,6 +53,19 @@ class JobContext:
             )
         return config
 
+    @property
+    def knows_cluster(self) -> bool:
+        """Whether the user has named nodes. For a job that needs none, one at the default address may be unrelated."""
+        return self.client.url != DEFAULT_URL
+
+    @cached_property
+    def _cluster_id(self) -> str:
+        """The id that a node reports, or else the one that the operator gave this pod; '' if neither is known."""
+        if self.knows_cluster:
+            with suppress(AdminError):
+                return self.client.status(local=True).cluster_id
+        return expected_cluster() or ""
+
     def open_archive(self) -> ArchiveCatalog:
-        """Raise what `archive_config` does, RestoreError or BucketError."""
-        return open_archive(self.archive_config.archive, self.archive_name)
+        """Open the named archive, or the cluster's own. Raises as `archive_config`, RestoreError or BucketError."""
+        return open_archive(self.archive_config.archive, self.archive_name, lambda: self._cluster_id)

@@ -120,6 +120,13 @@ class StoredArchive:
     rest: Mapping[str, Json] = field(default_factory=dict, metadata={"rest": True})
 
 
+class ContinuedArchive(NamedTuple):
+    """The archive from which this cluster was bootstrapped without a source: see `Metadata.awaits_source`."""
+
+    name: str
+    switches: int  # `StoredSettings.switches` at that time
+
+
 class ArchiveGap(NamedTuple):
     time: int  # Unix seconds
     text: str
@@ -279,6 +286,9 @@ class Metadata(Mapping[str, Json]):
     # The archive
     archive: Key[StoredArchive | None] = Key("archive", None)
     archive_gap: Key[ArchiveGap | None] = Key("archive_hole", None)  # the latest
+    continued_archive: Key[ContinuedArchive | None] = Key("continued_archive", None)
+    # Unrelated archives that were at the URL before this cluster's first upload, and still are.
+    foreign_archives: Key[Sequence[str]] = Key("foreign_archives", ())
     writers: Key[Sequence[str]] = Key("writers", ())  # only in a restore's log: the whole archive's server_uuids
 
     # The replicas
@@ -321,6 +331,14 @@ class Metadata(Mapping[str, Json]):
 
     def __init__(self, stored: Mapping[str, Json] | None = None) -> None:
         self._stored = {name: value for name, value in (stored or {}).items() if value is not None}
+
+    @property
+    def awaits_source(self) -> bool:
+        """Whether the cluster continues an archive, and no administrator has named its source since. Until then, it
+        reads from no server, changes none, and routes applications to none.
+        """
+        continued, settings = self.continued_archive, self.settings
+        return continued is not None and settings.stopped and settings.switches == continued.switches
 
     @property
     def by_position(self) -> bool:

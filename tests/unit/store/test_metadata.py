@@ -36,6 +36,8 @@ STORED: list[tuple[str, str, Json]] = [
     ("archive", "archive", {"cluster": "c", "parts": [["e1cd", 1]]}),
     ("archive", "archive", {"cluster": "c", "parts": [["e1cd", 1]], "foreign": "file:///archive"}),
     ("archive_gap", "archive_hole", [9, "binlogs were purged"]),
+    ("continued_archive", "continued_archive", ["e1cd", 2]),
+    ("foreign_archives", "foreign_archives", ["e1cd"]),
     ("writers", "writers", ["a"]),
     ("filtered_replicas", "filtered_replicas", [["server-2", "orders"]]),
     ("promotion", "promotion", {"number": 1, "to": B, "former": A, "lossy": True, "automatic": False}),

@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus_node.cli.kubectl.cluster import Cluster, fail, print_error
 from kingbus_node.cli.kubectl.local import run_on_pod
+from kingbus_node.util.addresses import MYSQL_PORT
 
 _SWITCH_FLAGS: Final = ("--force", "--accept-purged", "--reset-log")
 
@@ -39,6 +40,8 @@ def switch_source(kubectl: Sequence[str], cluster: Cluster, words: Sequence[str]
         return {"endpoints": servers, **raised}
 
     named = [{"host": host.strip("[]"), "port": int(port)} for host, _, port in endpoints]
+    if _are_managed(cluster, named):
+        return run_on_pod(kubectl, cluster.any_pod, words, cluster.health)
     if code := change({"paused": True, "source": source(named, 1)}):
         return code
     after: dict[str, object] = {"paused": cluster.paused, "source": source(cluster.endpoints, 2)}
@@ -50,3 +53,13 @@ def switch_source(kubectl: Sequence[str], cluster: Cluster, words: Sequence[str]
         if change(after):
             print_error(f"{cluster.name} is still paused. Set this in its spec: {json.dumps(after)}")
     return code
+
+
+def _are_managed(cluster: Cluster, servers: Sequence[Mapping[str, object]]) -> bool:
+    """Return whether failover is on and the spec lists these servers. The operator then leaves the choice among them
+    to the cluster, so the spec can stay as it is in Git.
+    """
+    source = cluster.resource["spec"]["source"]
+    failover = source.get("failover", {})
+    listed = [{"port": MYSQL_PORT, **one} for one in (*source["endpoints"], *failover.get("candidates", ()))]
+    return failover.get("mode") in ("Manual", "Automatic") and all(server in listed for server in servers)

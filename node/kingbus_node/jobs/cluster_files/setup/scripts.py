@@ -83,11 +83,8 @@ class Scripts:
         added = hosts if known else hosts[1:]  # the first host of a new cluster is its first member
         everyone = ",".join(_url(files, host) for host in hosts)  # in the given order, unlike the environment's
         joining = [str(Address(host, shared.raft_port)) for host in added if host not in known]
-        self._ending = (
-            ""
-            if known
-            else f"kingbus leader show >/dev/null 2>&1 || kingbus init --voters {len(hosts)} --admin {everyone}\n"
-        )
+        init = f"kingbus init --voters {len(hosts)} --continue-archive --admin {everyone}"
+        self._ending = "" if known else f"kingbus leader show >/dev/null 2>&1 || {init}\n"
         self._ending += f"kingbus members add {' '.join(joining)}\n" if joining else ""
         self._ending += (
             _WAIT_HEALTHY if shared.source.failover.mode == "off" else _WAIT_CONNECTED

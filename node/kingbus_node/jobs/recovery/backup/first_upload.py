@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from kingbus_node.api.binlogs import ArchiveStatus
-from kingbus_node.api.connection import DEFAULT_URL, AdminError
+from kingbus_node.api.connection import AdminError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.ranges import end_state
 from kingbus_node.archive.select_archive import NoArchiveError
@@ -31,8 +31,7 @@ def await_archive(context: JobContext, server: Address | None) -> ArchiveCatalog
         if _has_binlog(catalog := context.open_archive()):
             return catalog
     url = context.archive_config.archive.url
-    # A backup of a named server needs no cluster, so a node at the default address may belong to another one.
-    knows_cluster = server is None or context.client.url != DEFAULT_URL
+    knows_cluster = server is None or context.knows_cluster  # a backup of a named server needs no cluster
     is_expected = False
     for waited in polling(_WAIT, _POLL_INTERVAL, context.observer.check_interrupt):
         status: ArchiveStatus | None = None

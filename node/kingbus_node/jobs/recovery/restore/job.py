@@ -6,9 +6,11 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.api.connection import AdminError
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
@@ -67,6 +69,8 @@ def restore_server(
     config, login = context.archive_config, context.login
     logins = [login, *map(Login.read, filter(None, [request.source_defaults_file]))]
     choices = replace(request.choices, managed=context.cluster.managed_servers(), source_login=logins[-1])
+    if not choices.tables:
+        choices = replace(choices, awaits_source=partial(_awaits_source, context))
     with (
         workspace("restore", request.cache_dir, request.server, request.listen) as directory,
         closing(await_target(context, request.target, directory)) as restore,
@@ -91,6 +95,20 @@ def restore_server(
             raise OperationError(
                 f"lost the connection to {request.server}: {error}. {request.how_to_continue}"
             ) from error
+
+
+def _awaits_source(context: JobContext) -> bool:
+    """Return whether the cluster confirms that it continues this archive, and has no source yet."""
+    if not context.knows_cluster:
+        return False
+    try:
+        archive = context.client.archive()
+    except AdminError as error:
+        context.observer.note(f"Cannot ask the cluster whether it waits for this restore: {error}")
+        return False
+    if archive.url is None:
+        context.observer.note("No leader reports an archive. If the cluster is starting, run this again later.")
+    return archive.awaits_source and archive.url == context.archive_config.archive.url
 
 
 def _plan_dump_instead(into: RestoreInto, choices: RestoreRequest, refusal: CloneFailedError) -> RestorePlan:

@@ -43,7 +43,7 @@ from kingbus_node.jobs.copies.history import History, check_archive_history
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import find_client
 from kingbus_node.jobs.copies.resume import resume_position
-from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
+from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use, resolve
 from kingbus_node.jobs.copies.skipped import skipped_earlier
 from kingbus_node.jobs.copies.time_zone import constant_offset, lacks_gtid, refuse_zone_statements
 from kingbus_node.jobs.recovery.restore.choose_dump import PartialDump, choose_dump
@@ -83,6 +83,7 @@ class RestoreRequest:
     source_login: Login | None = None  # for a clone, which brings the source's accounts; None for the session's
     takes_clones: bool = True
     onward: Onward | None = None
+    awaits_source: Callable[[], bool] = bool  # asks whether the cluster has no source, and so uses none of `managed`
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +188,7 @@ class RestorePlanner:
             )
         # A clone has its donor's channels, but has not started them.
         is_cloned = self._note and not any(one.receiving or one.applying for one in ReplicaChannel(session).others())
-        refuse_if_in_use(session, variables, self._request.managed, Use.REPLICA if is_cloned else None)
+        self._refuse_if_in_use(Use.REPLICA if is_cloned else Use(0))
         self._refuse_source(end)
         if self._note is not None:
             self._refuse_own_writes(end)
@@ -228,6 +229,13 @@ class RestorePlanner:
             system_zone=None if source is None else self._system_zone(source, start, skipped),
             request=self._request,
         )
+
+    def _refuse_if_in_use(self, allowed: Use) -> None:
+        """Refuse a server that is in use. A cluster that awaits its source does not use the servers that it lists."""
+        own, request = resolve(self._session.address), self._request
+        if any(own & resolve(address) for address in request.managed) and request.awaits_source():
+            allowed |= Use.LISTED | Use.FENCED
+        refuse_if_in_use(self._session, self._variables, request.managed, allowed)
 
     def _continues_clone(self) -> bool:
         journal = self._journal
