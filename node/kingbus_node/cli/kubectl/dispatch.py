@@ -16,6 +16,7 @@ from click.shell_completion import ShellComplete
 
 from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.kubectl.arguments import parse
+from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest
 from kingbus_node.cli.kubectl.cluster import fail, find_cluster, print_error
 from kingbus_node.cli.kubectl.commands import HELP, UNSUPPORTED, Needs, find_row
 from kingbus_node.cli.kubectl.fill import delegate_fill
@@ -85,7 +86,7 @@ def _run(arguments: Sequence[str]) -> int:
     needs = find_row(words)
     if options.manifest and needs and needs.undoes:
         fail("an undo has no --manifest: its Job needs the plugin, which asks its question and saves its conflicts")
-    if options.manifest and not (needs and needs.job):
+    if options.manifest and not (needs and (needs.job or needs.fills)):
         fail("--manifest needs a command that runs as a Job: see `kubectl kingbus --help`")
 
     if command == "source prepare":
@@ -146,6 +147,8 @@ def _run_row(kubectl: Sequence[str], options: argparse.Namespace, needs: Needs, 
         jobs = LongJobs(kubectl, cluster, pod, options.tool_image)
         if needs.undoes:
             return run_undo(jobs, words, run_here)
+        if needs.fills and options.manifest:
+            return print_candidate_manifest(cluster, jobs, words)
         if needs.fills:
             delegate_fill(kubectl, cluster, jobs, words)
         elif needs.job:

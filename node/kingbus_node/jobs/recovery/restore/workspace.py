@@ -15,6 +15,7 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.serve.tls import TlsError
 from kingbus_node.serve.users import UsersError
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.system import is_linux, needs_linux
 
 _MAX_ARCHIVE_WAIT: Final = 120.0
 
@@ -22,6 +23,9 @@ _MAX_ARCHIVE_WAIT: Final = 120.0
 @contextlib.contextmanager
 def workspace(name: str, parent: Path | None, server: Address | None, listen: Address | None) -> Iterator[Path]:
     """Yield a temporary directory, and raise OperationError for a failure of the `server` or of the listener."""
+    if not is_linux():  # a restore starts a node's serving processes
+        advice = "Run this command on a Linux host, or as a Job with `kubectl kingbus`"
+        raise OperationError(f"{needs_linux('serving archived binlogs')}. {advice}")
     try:
         with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-", dir=parent) as directory:
             yield Path(directory)
