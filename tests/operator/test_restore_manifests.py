@@ -28,8 +28,10 @@ def test_restore_manifest_mounts_archive_config_and_secrets(namespace: Namespace
     archive = yaml.safe_load(documented)["spec"]["archive"]
     cluster = Cluster.parse(namespace.post(with_field(minimal_cluster(), "spec.archive", archive)))
     inputs = Inputs(cluster, "kingbus", 3, Certificates({}, {}), "token")
+    configuration = FILE, yaml.safe_dump(node_config(inputs)).replace("/etc/", f"{tmp_path}/etc/")
+    # The pod's ConfigMap is made by hand. With the operator's name, it would block the cluster's return.
+    maps = {"orders-restore" if name == "pod" else inputs.names.config: configuration}
     held = {
-        inputs.names.config: (FILE, yaml.safe_dump(node_config(inputs)).replace("/etc/", f"{tmp_path}/etc/")),
         archive["credentialsSecretRef"]["name"]: ("credentials", ""),
         archive["encryption"]["keySecretRef"]["name"]: ("keys", ""),
         archive["tls"]["secretRef"]["name"]: ("ca.crt", ""),
@@ -41,7 +43,7 @@ def test_restore_manifest_mounts_archive_config_and_secrets(namespace: Namespace
     mounts = {one["name"]: Path(f"{tmp_path}{one['mountPath']}") for one in container["volumeMounts"]}
     for volume in pod["volumes"]:
         if source := volume.get("configMap", {}).get("name") or volume.get("secret", {}).get("secretName"):
-            file, text = held[source]
+            file, text = (maps if "configMap" in volume else held)[source]
             mounts[volume["name"]].mkdir(parents=True)
             (mounts[volume["name"]] / file).write_text(text)
     (config,) = re.findall(r"--config=(\S+)", " ".join(container.get("args") or container["command"]))

@@ -1084,6 +1084,12 @@ class Bootstrap(Model):
         description="Bootstrap from the binlogs at archive.url, with the same file names, positions and GTIDs. Use "
         "this when all volumes of the original cluster are lost.",
     )
+    continue_archive: bool | None = Field(
+        default=None,
+        description="If archive.url already holds binlogs, bootstrap from them, and route applications to no server "
+        "until you have restored the database or chosen to start a new history. This keeps an empty database from "
+        "replacing a lost one. Off by default.",
+    )
 
 
 class ServiceType(StrEnum):

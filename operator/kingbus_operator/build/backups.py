@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus_operator.api.types import Backups, Json
 from kingbus_operator.build.accounts import account_volume, public_key_projection, source_tls_volumes
-from kingbus_operator.build.common import CONFIG_DIR, MYSQL_PORT, Inputs, manifest
+from kingbus_operator.build.common import CLUSTER_VARIABLE, CONFIG_DIR, MYSQL_PORT, Inputs, manifest
 from kingbus_operator.build.configmap import FILE, address, public_key_file, source_tls
 from kingbus_operator.build.job_pods import admin_options, admin_volumes, dump_tools_container, job_labels, job_pod
 from kingbus_operator.build.statefulset import CONTAINER, archive_volumes, config_volume
@@ -99,6 +99,8 @@ def _pod_template(inputs: Inputs, backups: Backups) -> object:
         "command": ["sh", "-ec", _script(inputs, backups), "backup"],
         "args": [_server(inputs, backups), str(backups.keep)],
     }
+    if inputs.cluster_id:  # it tells the cluster's own archive from others at the same URL
+        container["env"] = [{"name": CLUSTER_VARIABLE, "value": inputs.cluster_id}]
     tools = None if backups.tool_image is None else dump_tools_container(backups.tool_image)
     accounts = {"backup": account}
     return job_pod(

@@ -97,16 +97,25 @@ class HttpNodes:
             raise NodeError(f"{target.host} returned an invalid status: {error}") from error
 
     async def init(
-        self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
+        self,
+        target: Target,
+        cluster: str,
+        incarnation: str,
+        voters: int,
+        archive: FromArchive | None = None,
+        *,
+        continue_archive: bool = False,
     ) -> list[str]:
         """Bootstrap the cluster and return warnings. The node refuses unless it is empty and has this `incarnation`."""
         body: Json = {"cluster_id": cluster, "disk": incarnation, "voters": voters}
         if archive is not None:
             body |= {"from_archive": True, "archive": archive.name}
+        if continue_archive:
+            body["continue_archive"] = True
         response = await self._call(target, "POST", "/v1/init", body)
         if dig(response, "fetching"):
             raise NodeError(f"{target.host} is still reading the archive")
-        return [*filter(None, map(_text, dig_list(response, "warnings")[:_MAX_WARNINGS]))]
+        return [*map(_for_plugin, filter(None, map(_text, dig_list(response, "warnings")[:_MAX_WARNINGS])))]
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         """Add a member, and wait until the change is in the log."""
@@ -294,6 +303,8 @@ def _archive(status: object) -> ArchiveView | None:
         error=_text(status.get("trouble")) or _text(status.get("hole")),
         last_backup=_moment(status.get("last_backup")),
         last_backup_id=_text(status.get("last_backup_id")),
+        foreign=_text(", ".join(map(str, _last(status.get("foreign"))))),
+        choices=_for_plugin(_text(status.get("choices")) or ""),
     )
 
 

@@ -119,6 +119,7 @@ class BootstrapCluster:
     incarnation: str
     voters: int
     archive: FromArchive | None = None
+    continue_archive: bool = False
 
 
 @dataclass(frozen=True, slots=True)

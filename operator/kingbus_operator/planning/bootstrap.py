@@ -1,4 +1,4 @@
-"""Bootstraps a cluster, marks its volumes, and reports volume problems that need an administrator's decision."""
+"""Bootstraps a cluster, marks its volumes, and reports the volumes and archives that need an administrator's decision."""
 
 from __future__ import annotations
 
@@ -39,9 +39,18 @@ def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
         # second cluster.
         spec = desired.cluster.spec
         archive = None if spec.bootstrap is None else spec.bootstrap.archive
-        action = BootstrapCluster(pod.name, claim.cluster, claim.bootstrap_on, spec.replicas, archive)
+        continues = spec.archive is not None and spec.bootstrap is not None and bool(spec.bootstrap.continue_archive)
+        action = BootstrapCluster(pod.name, claim.cluster, claim.bootstrap_on, spec.replicas, archive, continues)
         how = "" if archive is None else " from the archive"
         yield Step(f"bootstrapping cluster {claim.cluster} on pod {pod.name}{how}", action)
+
+
+def archive_problems(view: Quorum | None) -> Iterator[Problem]:
+    """Report another cluster's archive, once the cluster has the voters that the advised commands need."""
+    archive = None if view is None or view.node.awaited_voters else view.node.archive
+    if archive is not None and archive.foreign:
+        text = f"this new cluster found another cluster's archive in {archive.url} ({archive.foreign})"
+        yield Problem("ForeignArchive", f"{text}. {archive.choices}")
 
 
 def mark_volumes(observed: Observed) -> Iterator[Action]:

@@ -49,6 +49,8 @@ class ArchiveView:
     error: str | None = None  # why uploads fail, or a description of a recent gap
     last_backup: datetime | None = None  # when the newest backup began
     last_backup_id: str | None = None
+    foreign: str | None = None  # the names of other clusters' archives about which an administrator must decide
+    choices: str = ""  # the ways forward in that case
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,7 +60,7 @@ from kingbus_operator.planning.actions import (
     SwitchSource,
     TransferLeadership,
 )
-from kingbus_operator.planning.bootstrap import bootstrap_steps, mark_volumes, volume_problems
+from kingbus_operator.planning.bootstrap import archive_problems, bootstrap_steps, mark_volumes, volume_problems
 from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.fills import FillPlan, plan_fill
 from kingbus_operator.planning.observed import (
@@ -142,7 +142,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     actions += observed.stalled_backup_jobs
     actions += _repair_leader_service(desired, observed, view)
     actions += mark_volumes(observed)
-    problems = list(volume_problems(desired, observed, view))
+    problems = [*archive_problems(view), *volume_problems(desired, observed, view)]
     actions += _update_claims(desired, observed, problems)
     actions += _delete_removed_claims(desired, observed, view)
     statefulset, configmap = (next(m for m in manifests if m["kind"] == kind) for kind in ("StatefulSet", "ConfigMap"))

@@ -104,8 +104,10 @@ class Actor:
                 reference: Json = owner(self._cluster) if owned else {"$patch": "delete", "uid": self._cluster.uid}
                 owners: Json = {"metadata": {"resourceVersion": version, "ownerReferences": [reference]}}
                 await self._api.strategic_patch("PersistentVolumeClaim", namespace, claim, owners)
-            case BootstrapCluster(pod, cluster_id, incarnation, voters, archive):
-                warnings = await self._nodes.init(self._target(pod), cluster_id, incarnation, voters, archive)
+            case BootstrapCluster(pod, cluster_id, incarnation, voters, archive, continues):
+                warnings = await self._nodes.init(
+                    self._target(pod), cluster_id, incarnation, voters, archive, continue_archive=continues
+                )
                 message = f"bootstrapped cluster {cluster_id} on pod {pod}; initial voters: {voters}"
                 return Event("Normal", "ClusterBegun", "; ".join([message, *warnings]))
             case AddMember(pod, address):

@@ -75,9 +75,18 @@ class FakeNodes:
         return replace(view, replicas=2 if view.role == "leader" else 0)
 
     async def init(
-        self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
+        self,
+        target: Target,
+        cluster: str,
+        incarnation: str,
+        voters: int,
+        archive: FromArchive | None = None,
+        *,
+        continue_archive: bool = False,
     ) -> list[str]:
-        with self._command(f"begin {_pod_of(target)}, {voters} voters{', from the archive' if archive else ''}"):
+        with self._command(
+            f"begin {_pod_of(target)}, {voters} voters{', from the archive' if archive or continue_archive else ''}"
+        ):
             self.rafts.bootstrap(_pod_of(target), cluster, incarnation, voters)
         return []
 
