@@ -15,7 +15,7 @@ class Condition(Model):
     type: str = Field(
         max_length=316,
         description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable, "
-        "Filled or Archived.",
+        "Filled, Archived or Healthy.",
     )
     status: Literal["True", "False", "Unknown"] = Field(description="True, False or Unknown.")
     observed_generation: int | None = Field(
@@ -134,7 +134,7 @@ class Status(Model):
     conditions: list[Condition] | None = Field(
         default=None,
         max_length=16,
-        description="Ready, QuorumHealthy, SourceConnected, Progressing and Degraded. With source.failover also "
-        "Protected and SourceRoutable, with its autoFill also Filled, and with an archive also Archived.",
+        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded and Healthy. With source.failover "
+        "also Protected and SourceRoutable, with its autoFill also Filled, and with an archive also Archived.",
         json_schema_extra={"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"]},
     )

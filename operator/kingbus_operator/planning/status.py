@@ -8,6 +8,7 @@ Conditions follow the API conventions ("Typical status properties"): ``lastTrans
 - **SourceConnected**: the leader replicates from the source.
 - **Progressing**: the cluster is being changed to match the spec.
 - **Degraded**: an administrator must act, for example on a missing Secret, a stuck pod or a refused source.
+- **Healthy**: the verdict is healthy. Unlike Degraded, it covers all that ``kingbus status`` reports.
 - **Protected**, with ``source.failover``: the source can fail without losing an acknowledged commit.
 - **SourceRoutable**, with ``source.failover``: no server's Service prevents failover from working.
 - **Archived**, with ``archive``: all but the last few minutes of binlog are archived.
@@ -92,7 +93,8 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
         conditions.append(_Condition("Filled", plan.fill.is_filled, plan.fill.reason, plan.fill.message))
     conditions += _archived_condition(desired, view, now)
     result["phase"] = _phase(desired, conditions)
-    result["verdict"] = _health_summary(conditions, view)
+    conditions.append(health := _healthy_condition(conditions, view))
+    result["verdict"] = _truncate(f"{health.reason}: {health.message}")
     result["conditions"] = [_to_json(condition, cluster.generation, current, now) for condition in conditions]
     return _drop_nones(result)
 
@@ -104,6 +106,7 @@ def failure_status(current: Json, generation: int, why: str, now: str) -> Json:
             "Progressing", None, "OperatorFailed", "the operator could not reconcile this cluster"
         ),
         "Degraded": _Condition("Degraded", True, "OperatorFailed", why),
+        "Healthy": _Condition("Healthy", False, "Degraded", why),
     }
     dated = {kind: _to_json(condition, generation, current, now) for kind, condition in found.items()}
     return {
@@ -118,6 +121,8 @@ def events(before: Json, after: Json) -> list[Event]:
     result = []
     old = _by_type(before)
     for kind, condition in _by_type(after).items():
+        if kind == "Healthy":
+            continue  # it would repeat the other Events, and warn of every planned restart
         was = old.get(kind, {})
         if (was.get("status"), was.get("reason")) == (condition["status"], condition["reason"]):
             continue
@@ -453,15 +458,16 @@ def _phase(desired: Desired, conditions: Sequence[_Condition]) -> str:
     return "Running" if by_kind["Ready"] else "Pending"
 
 
-def _health_summary(conditions: Sequence[_Condition], view: Quorum | None) -> str:
-    """Return the health summary of `kingbus status`, or a problem that only the operator knows about."""
+def _healthy_condition(conditions: Sequence[_Condition], view: Quorum | None) -> _Condition:
+    """Return the verdict of `kingbus status`, or a problem that only the operator knows about."""
     by_kind = {condition.kind: condition for condition in conditions}
     if view is None:
-        return _truncate(f"Down: {by_kind['Degraded' if by_kind['Degraded'].holds else 'QuorumHealthy'].message}")
-    state, text = view.node.health or ("healthy", "all is well")
+        state, text = "down", by_kind["Degraded" if by_kind["Degraded"].holds else "QuorumHealthy"].message
+    else:
+        state, text = view.node.health or ("healthy", "all is well")
     if by_kind["Degraded"].holds and state == "healthy":
         state, text = "degraded", by_kind["Degraded"].message
-    return _truncate(f"{state.capitalize()}: {text}")
+    return _Condition("Healthy", state == "healthy", state.capitalize(), _truncate(text))
 
 
 def _to_json(condition: _Condition, generation: int, current: Json, now: str) -> Json:
@@ -498,10 +504,11 @@ def without_volatile(value: Json) -> Json:
     if isinstance(members, list):
         volatile = ("index", "problem")
         stable["members"] = [{key: part for key, part in member.items() if key not in volatile} for member in members]
-    if "Archived" in (conditions := dict(_by_type(value))):  # an object store error includes its duration
-        archived = conditions["Archived"]
-        message = re.sub(r"[\d.]+([mnµ]?s\b)?", "", str(archived["message"]))
-        stable["conditions"] = [*{**conditions, "Archived": {**archived, "message": message}}.values()]
+    conditions = dict(_by_type(value))
+    for kind in conditions.keys() & {"Archived", "Healthy"}:  # their messages include durations
+        message = re.sub(r"[\d.]+([mnµ]?s\b)?", "", str(conditions[kind]["message"]))
+        conditions[kind] = {**conditions[kind], "message": message}
+    stable["conditions"] = [*conditions.values()]
     source = value.get("source")
     if isinstance(source, dict):
         stable["source"] = {key: part for key, part in source.items() if key != "lagSeconds"}

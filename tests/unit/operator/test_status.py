@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -42,6 +43,7 @@ def test_conditions_of_healthy_cluster() -> None:
         "SourceConnected": "True",
         "Progressing": "False",
         "Degraded": "False",
+        "Healthy": "True",
     }
     assert (found["ready"], found["phase"], found["leader"]) == ("3/3", "Running", world.raft.leader)
     Status.model_validate(found)
@@ -244,7 +246,9 @@ def test_verdict_combines_node_health_and_operator_problems() -> None:
     )
     said = status_of(world, degraded)
     assert said["verdict"] == "Degraded: orders-1 is away: 12 s"
-    assert without_volatile(said) == without_volatile({**said, "verdict": "Degraded: orders-1 is away: 13 s"})
+    assert [condition(said, "Healthy")[key] for key in ("status", "reason")] == ["False", "Degraded"]
+    assert condition(said, "Degraded")["status"] == "False"
+    assert without_volatile(said) == without_volatile(json.loads(json.dumps(said).replace("12 s", "13 s")))
     stuck = replace(seen, pods=[replace(pod, stuck="ImagePullBackOff: no") for pod in seen.pods[:1]] + [*seen.pods[1:]])
     assert str(status_of(world, stuck)["verdict"]).startswith("Degraded: pod orders-0: ImagePullBackOff")
     assert str(status_of(world, replace(seen, pods=[]))["verdict"]).startswith("Down: no pod reports being a leader")
