@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pymysql
 import pytest
+import yaml
 from support import outputs
 from support.commands import run
 from support.paths import ROOT
@@ -46,10 +47,11 @@ class Week(Shop):
             manifest.write_text(manifest.read_text().replace("mysql:8.4", MYSQL_IMAGE))
         (directory / ".aws").mkdir()
         shutil.copy(str(store.settings()["credentials_file"]), directory / ".aws/credentials")
+        use_outside_store(directory / "deploy/example/store.yaml", (directory / ".aws/credentials").read_text())
         address, (repository, _, tag) = environment("E2E_ADDRESS"), image.rpartition(":")
         self.words = {
-            "registry.example.com/kingbus": f"{repository},image.tag={tag}",
-            "https://minio.minio:9000": f"http://{address}:{stage.pool.proxy(store.port, address).port}",
+            "image.repository=kingbus": f"image.repository={repository},image.tag={tag}",
+            "http://store:8333": f"http://{address}:{stage.pool.proxy(store.port, address).port}",
         }
         self.typed: list[str] = []
         self.application = Application(stage, "ledger")
@@ -65,6 +67,13 @@ class Week(Shop):
         output = self.shell.run(f"exec 2>&1\n{'! ' if is_refused else ''}{script}")
         if shown := outputs.after(PAGE, heading, block):
             shown.check(outputs.renamed(output, {self.stage.namespace: "default"}))
+        return output
+
+    def watch(self, heading: str, index: int = 0) -> str:
+        """Follow a block whose commands repair and change nothing, so that they do not count as typed."""
+        typed = len(self.typed)
+        output = self.follow(heading, index)
+        del self.typed[typed:]
         return output
 
     def secret(self, name: str, key: str) -> str:
@@ -94,6 +103,13 @@ class Week(Shop):
             assert self.sql(pod, SHOP) == self.shop_before_mistakes
 
 
+def use_outside_store(manifest: Path, credentials: str) -> None:
+    """Give the store no pod, whose image a local cluster cannot pull, and the nodes the key of the test's store."""
+    secret, *others, statefulset = yaml.safe_load_all(manifest.read_text())
+    secret["stringData"]["credentials"], statefulset["spec"]["replicas"] = credentials, 0
+    manifest.write_text(yaml.safe_dump_all([secret, *others, statefulset]))
+
+
 @pytest.fixture
 def week(empty: Sandbox, release: Release, image: str, tmp_path: Path) -> Iterator[Week]:
     """The operator is not installed, because the tutorial does that."""
@@ -110,6 +126,7 @@ def week(empty: Sandbox, release: Release, image: str, tmp_path: Path) -> Iterat
 def test_tutorial_week(week: Week) -> None:
     week.follow("## Install the operator", 1)  # `make e2e` has built the image, and given it to the nodes
     start_example(week)
+    read_from_replica(week)
     with week.application.ledger as ledger:
         kill_source(week)
         turn_on_archive(week)
@@ -140,11 +157,16 @@ def start_example(week: Week) -> None:
     week.shop_before_mistakes = week.sql("mysql-0", SHOP)
 
 
+def read_from_replica(week: Week) -> None:
+    reader = "orders-read", "app", "example-app", "SELECT @@hostname FROM shop.orders"
+    week.stage.wait(lambda: week.query(*reader) == "mysql-1", "reads to reach the replica")
+    # The pod may be on another Kubernetes node, whose routes change a moment later.
+    week.stage.wait(lambda: "mysql-1\t3" in week.watch("## Read from a replica"), "the page's query to reach it")
+
+
 def kill_source(week: Week) -> None:
     week.application.wait_writing()
-    typed = len(week.typed)
-    week.follow("## Kill the source")
-    del week.typed[typed:]  # this comes before the week, and its commands only watch
+    week.watch("## Kill the source")
     assert week.source() == "mysql-1"
     week.assert_both_servers_have_all()
 
@@ -222,12 +244,9 @@ def lose_source_volume(week: Week) -> None:
 
 def replace_volume(week: Week, heading: str, pod: str, source: str) -> None:
     week.follow(heading)
-    wait_until_empty(week, pod)
-    week.stage.wait(lambda: week.source() == source, f"{source} to be the source")
-    week.application.wait_writing()
-    remedy, status = f"candidates add {pod}.mysql:3306 --replace", "kubectl kingbus status || true"
-    week.stage.wait(lambda: remedy in week.shell.run(status), "status to name the remedy")
-    assert str(dig(week.stage.status(), "lastBackup", "id")) in week.follow(heading, 1)
+    output = week.watch(heading, 1)
+    assert str(dig(week.stage.status(), "lastBackup", "id")) in output
+    assert f"{pod}.mysql:3306" in output
     week.wait_protected(source)
     week.assert_both_servers_have_all()
 
@@ -258,4 +277,4 @@ def turn_failover_off(week: Week) -> None:
 def uninstall(week: Week) -> None:
     week.follow("## Uninstall")
     week.stage.wait(lambda: not items("pods,pvc,jobs", week.stage.namespace), "the pods and volumes to be deleted")
-    assert [dig(one, "metadata", "name") for one in items("secrets", week.stage.namespace)] == ["orders-archive"]
+    week.stage.wait(lambda: not items("secrets", week.stage.namespace), "the Secrets to be deleted")

@@ -27,6 +27,7 @@ def test_example_is_accepted_under_the_restricted_standard(namespace: Namespace,
     )
     assert "kingbus-drain" in shell.run("kubectl get statefulset mysql -o jsonpath={..preStop}")
     shell.run("kubectl delete -k deploy/example")
+    shell.run("kubectl apply --warnings-as-errors --dry-run=server -f deploy/example/store.yaml")
 
 
 def test_example_has_the_current_drain_hook() -> None:

@@ -38,4 +38,4 @@ def test_documented_upgrade_updates_crd_and_keeps_values(tmp_path: Path) -> None
 
         shell.run("helm uninstall kingbus --namespace kingbus-system")
         shell.follow("docs/tutorials/kubernetes.md", "## Install the operator", 1)
-        assert shell.run(IMAGE).startswith("registry.example.com/kingbus:")
+        assert shell.run(IMAGE).startswith("kingbus:")
