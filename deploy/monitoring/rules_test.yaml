@@ -497,3 +497,37 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="KingbusOperatorDown"}', value: 1}]
+
+  - name: a stopped applier, which only the leader sees, beside a cluster whose replica recovers
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_verdict{job="orders", instance="a", state="degraded"}', values: '1x20'}
+      - {series: 'kingbus_verdict{job="orders", instance="b", state="degraded"}', values: '0x20'}
+      - {series: 'kingbus_source_info{job="orders", instance="a", server="db1"}', values: '1x20'}
+      - {series: 'kingbus_managed_server_takes_reads{job="orders", instance="a", server="db1"}', values: '1x20'}
+      - {series: 'kingbus_managed_server_takes_reads{job="orders", instance="a", server="db2"}', values: '0x20'}
+      - {series: 'kingbus_managed_server_applied_lag_seconds{job="orders", instance="a", server="db2"}', values: '0+60x20'}
+      - {series: 'kingbus_verdict{job="calm", instance="c", state="healthy"}', values: '0x3 1x17'}
+      - {series: 'kingbus_verdict{job="calm", instance="c", state="degraded"}', values: '1x3 0x17'}
+      - {series: 'kingbus_managed_server_takes_reads{job="calm", instance="c", server="db2"}', values: '0x3 1x17'}
+      - {series: 'kingbus_managed_server_applied_lag_seconds{job="calm", instance="c", server="db2"}', values: '90x3 1x17'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples: []
+      - expr: count by (alertname, job, server) (ALERTS{alertstate="firing", job!=""})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="KingbusUnhealthy", job="orders"}', value: 1}
+          - {labels: '{alertname="KingbusAppliedLagHigh", job="orders", server="db2"}', value: 1}
+          - {labels: '{alertname="KingbusNoReadReplica", job="orders"}', value: 1}
+
+  - name: another cluster's archive under the archive's URL
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_archive_foreign{job="orders", instance="a"}', values: '1x5'}
+      - {series: 'kingbus_archive_foreign{job="calm", instance="c"}', values: '0x5'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KingbusForeignArchive", job="orders"}', value: 1}]

@@ -1,7 +1,8 @@
 """The node's Prometheus metrics, with the prefix ``kingbus_`` and in base units.
 
 Values are read from a snapshot of the node at each scrape, so none can go stale. Only histograms are updated as events
-happen. Each node has its own registry. No label holds a user name or an address, because ``/metrics`` needs no token.
+happen. Each node has its own registry. ``/metrics`` needs no token, so no label holds a user name, and the only
+addresses are those of the managed servers, in ``server``.
 
 Label values are bounded: ``replica`` is a connected replica (it keeps its label and counter when it reconnects),
 ``code`` is an error number that nodes send, ``member`` is a member of the cluster, and ``id`` is one of 50 files.
@@ -23,7 +24,7 @@ from prometheus_client.registry import Collector
 from kingbus_node.admin.backend import Counters, NodeBackend
 from kingbus_node.admin.health import assess
 from kingbus_node.api.cluster import HealthState, Status
-from kingbus_node.api.failover import RejoinState
+from kingbus_node.api.failover import RejoinState, ServerHealth
 from kingbus_node.api.replicas import Replica
 from kingbus_node.api.source import StateName, WaitsFor
 from kingbus_node.binlog.position import FilePosition
@@ -117,6 +118,7 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     text = "When each candidate was last compared with the source, as Unix time; 0 if never. Leader only."
     compared = [(server.server, server.compared_at or 0) for server in servers if server.role != "source"]
     yield _gauges("candidate_last_comparison_timestamp_seconds", text, "server", compared)
+    yield from _server_metrics(servers)
     text = "Former sources whose automatic rewind was refused. Leader only, with source.failover on."
     refused = sum(server.rejoin is not None and server.rejoin.state is RejoinState.REFUSED for server in servers)
     yield gauge("managed_servers_rewind_refused", text, refused if servers else None)
@@ -139,6 +141,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("archive_lag_seconds", text, None if archive is None else archive.lag_seconds)
     text = "1 while this node cannot write to or read from the archive, and for a day after a gap in the archive arose."
     yield gauge("archive_failing", text, bool(status.unreadable or (archive and (archive.trouble or archive.hole))))
+    text = "Other clusters' archives under archive.url that await your decision. Leader only, with an archive."
+    yield gauge("archive_foreign", text, None if archive is None else len(archive.foreign))
     text = "Size of the archive in bytes. Leader only, with an archive."
     yield gauge("archive_bytes", text, None if archive is None else archive.bytes)
     text = "The Unix time up to which all of the source's commits are archived. Leader only, with an archive."
@@ -252,6 +256,17 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
 def _histogram(name: str, text: str, latency: LatencyHistogram) -> Metric:
     buckets = list(zip([*map(str, BUCKETS), "+Inf"], accumulate(latency.counts), strict=True))
     return HistogramMetricFamily(f"kingbus_{name}", text, buckets=buckets, sum_value=latency.seconds)
+
+
+def _server_metrics(servers: Sequence[ServerHealth]) -> Iterator[Metric]:
+    """Yield which managed server is the source, how far the others are behind, and which take reads."""
+    text = "Always 1; the label names the source. Leader only, with source.failover on."
+    yield _gauges("source_info", text, "server", [(one.server, 1) for one in servers if one.role == "source"])
+    text = "How far a managed replica is behind the log, by the transactions that it has applied. Leader only."
+    lags = [(one.server, one.applied_lag_seconds) for one in servers]
+    yield _gauges("managed_server_applied_lag_seconds", text, "server", lags)
+    text = "1 while the address for reads leads to the managed server, else 0. Leader only."
+    yield _gauges("managed_server_takes_reads", text, "server", [(one.server, one.takes_reads) for one in servers])
 
 
 def _replica_metrics(replicas: Sequence[Replica]) -> Iterator[Metric]:

@@ -9,10 +9,11 @@ from importlib.resources import files
 import yaml
 
 from kingbus_operator.api.types import Json
-from kingbus_operator.build.common import Inputs, labels, manifest, selector, with_metadata
+from kingbus_operator.build.common import Inputs, Names, labels, manifest, selector, with_metadata
 
 GROUP = "monitoring.coreos.com"
 _ANY_JOB = 'job=~".*"'
+_CLUSTER_DOWN = "KingbusClusterDown"
 
 
 def pod_monitor(inputs: Inputs) -> Json:
@@ -40,10 +41,32 @@ def prometheus_rule(inputs: Inputs) -> Json:
     names = inputs.names
     matcher = f'namespace="{names.namespace}",job="{names.cluster}"'
     document = yaml.safe_load(_alerts().replace(_ANY_JOB, matcher))
-    groups: list[Json] = document["groups"]
+    groups = document["groups"]
     for group in groups:
         group["name"] = f"{names.namespace}-{names.cluster}-{group['name']}"
+        for rule in group["rules"]:
+            if rule["alert"] == _CLUSTER_DOWN:
+                rule["expr"] = _cluster_down(names, matcher)
     return _labelled_manifest(inputs, "PrometheusRule", {"groups": groups})
+
+
+def _cluster_down(names: Names, matcher: str) -> str:
+    """Return the expression for a cluster that has run, and of which no node answers, even if it has no targets left.
+
+    The shared rules cannot tell such a cluster from a deleted one, whereas this rule is deleted with its cluster. Until
+    Prometheus has reloaded, the sign of a deletion is an operator that is still active and no longer lists the cluster.
+    """
+    nodes = f"kingbus_build_info{{{matcher}}}"
+    firing = f'ALERTS{{{matcher},alertname="{_CLUSTER_DOWN}",alertstate="firing"}}'  # outlasts the six hours
+    listed = f'kingbus_operator_cluster_info{{cluster_namespace="{names.namespace}",cluster_name="{names.cluster}"}}'
+    return (
+        f"max by (namespace, job) (last_over_time({nodes}[6h]) or {firing})\n"
+        f"unless on () {nodes}\n"
+        f"unless on () (\n"
+        f"  (last_over_time({listed}[15m]) unless on () {listed})\n"
+        f"    and on (job, instance) kingbus_operator_is_leader == 1\n"
+        f")\n"
+    )
 
 
 def _labelled_manifest(inputs: Inputs, kind: str, spec: Json) -> Json:

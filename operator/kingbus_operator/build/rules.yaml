@@ -5,6 +5,7 @@
 groups:
   - name: kingbus
     rules:
+      # The operator replaces this expression with one that also fires when the cluster has no targets left.
       - alert: KingbusClusterDown
         expr: |
           max by (namespace, job) (
@@ -17,6 +18,15 @@ groups:
           description: 'Prometheus cannot reach any node. Binlogs are neither received nor served. With failover on, commits on the source hang.'
           runbook: docs/reference/alerts.md#kingbusclusterdown
 
+      - alert: KingbusUnhealthy
+        expr: max by (namespace, job) (kingbus_verdict{job=~".*", state!="healthy"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} is not healthy'
+          description: 'A node reports that the cluster is degraded or down. Run `kingbus status` for the cause and the remedy.'
+          runbook: docs/reference/alerts.md#kingbusunhealthy
+
       - alert: KingbusNodeDown
         expr: |
           (up{job=~".*"} == 0)
@@ -24,7 +34,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of {{ $labels.job }} is down'
+          summary: 'Node {{ or $labels.pod $labels.instance }} of {{ $labels.job }} is down'
           description: 'Prometheus cannot scrape this node. The cluster keeps working while a majority of its voters is up.'
           runbook: docs/reference/alerts.md#kingbusnodedown
 
@@ -201,6 +211,27 @@ groups:
           description: 'Such a server can be neither fenced nor promoted. Run `kingbus status` for its name and the cause.'
           runbook: docs/reference/alerts.md#kingbusmanagedserverdown
 
+      - alert: KingbusAppliedLagHigh
+        expr: max by (namespace, job, server) (kingbus_managed_server_applied_lag_seconds{job=~".*"}) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.server }} is {{ $value | humanizeDuration }} behind {{ $labels.job }}'
+          description: 'Its replication is slow or has stopped, so its data is old. Run `kingbus status` for the cause.'
+          runbook: docs/reference/alerts.md#kingbusappliedlaghigh
+
+      - alert: KingbusNoReadReplica
+        expr: |
+          max by (namespace, job) (
+            kingbus_managed_server_takes_reads{job=~".*"} unless kingbus_source_info{job=~".*"}
+          ) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'No replica of {{ $labels.job }} takes reads'
+          description: 'The address for reads leads to the source, or to no server if that fallback is off. Run `kingbus status` for the cause.'
+          runbook: docs/reference/alerts.md#kingbusnoreadreplica
+
       - alert: KingbusErrantTransactions
         expr: max by (namespace, job) (kingbus_managed_servers_errant{job=~".*"}) > 0
         for: 1m
@@ -245,6 +276,15 @@ groups:
           description: 'Point-in-time recovery is not possible for some periods. Run `kingbus archive status` for the cause.'
           runbook: docs/reference/alerts.md#kingbusarchivefailing
 
+      - alert: KingbusForeignArchive
+        expr: max by (namespace, job) (kingbus_archive_foreign{job=~".*"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }} has found the archive of another cluster under its archive URL'
+          description: 'Its database may lack the archived data. Either recover the database from that archive, or start a new history. `kingbus status` prints the commands for both.'
+          runbook: docs/reference/alerts.md#kingbusforeignarchive
+
       - alert: KingbusBackupOld
         expr: time() - max by (namespace, job) (kingbus_archive_last_backup_timestamp_seconds{job=~".*"}) > 2 * 86400
         for: 5m
@@ -288,11 +328,11 @@ groups:
 
       - alert: KingbusFsyncSlow
         expr: |
-          histogram_quantile(0.99, sum by (namespace, job, instance, le) (rate(kingbus_fsync_seconds_bucket{job=~".*"}[5m]))) > 0.2
+          histogram_quantile(0.99, sum by (namespace, job, instance, pod, le) (rate(kingbus_fsync_seconds_bucket{job=~".*"}[5m]))) > 0.2
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'The disk of {{ $labels.instance }} of {{ $labels.job }} is slow'
+          summary: 'The disk of {{ or $labels.pod $labels.instance }} of {{ $labels.job }} is slow'
           description: 'The 99th percentile of fdatasync latency is {{ $value | humanizeDuration }}.'
           runbook: docs/reference/alerts.md#kingbusfsyncslow
 
@@ -301,7 +341,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The clock of {{ $labels.instance }} of {{ $labels.job }} differs from that of its source'
+          summary: 'The clock of {{ or $labels.pod $labels.instance }} of {{ $labels.job }} differs from that of its source'
           description: 'The difference is {{ $value | humanizeDuration }}. Binlogs expire only when they are old enough by both clocks. Check time synchronization.'
           runbook: docs/reference/alerts.md#kingbusclockwrong
 
@@ -310,7 +350,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'A certificate of {{ $labels.instance }} of {{ $labels.job }} expires in {{ $value | humanizeDuration }}'
+          summary: 'A certificate of {{ or $labels.pod $labels.instance }} of {{ $labels.job }} expires in {{ $value | humanizeDuration }}'
           description: 'Renew it. Once it expires, other nodes, the operator and replicas that verify it cannot connect to this node.'
           runbook: docs/reference/alerts.md#kingbuscertificateends
 
@@ -319,7 +359,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'Replica {{ $labels.replica }} of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind'
+          summary: 'Replica {{ $labels.replica }} of {{ or $labels.pod $labels.instance }} is {{ $value | humanizeDuration }} behind'
           description: 'The replica reads binlogs more slowly than {{ $labels.job }} receives them. Run `kingbus replicas list` to identify it.'
           runbook: docs/reference/alerts.md#kingbusreplicalaghigh
 
@@ -338,7 +378,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: 'The disk of {{ $labels.instance }} of {{ $labels.job }} will be full within a day'
+          summary: 'The disk of {{ or $labels.pod $labels.instance }} of {{ $labels.job }} will be full within a day'
           description: 'This is projected from the last six hours. Add disk space or lower the retention limits.'
           runbook: docs/reference/alerts.md#kingbusdiskfilling
 
@@ -347,7 +387,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'The disk of {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanizePercentage }} left'
+          summary: 'The disk of {{ or $labels.pod $labels.instance }} of {{ $labels.job }} has {{ $value | humanizePercentage }} left'
           description: 'Below storage.min_free_bytes, a node stops storing binlogs. If a majority of the nodes does, replication stops.'
           runbook: docs/reference/alerts.md#kingbusdiskalmostfull
 
@@ -355,7 +395,7 @@ groups:
         expr: kingbus_store_corruptions_total{job=~".*"} > 0
         labels: {severity: critical}
         annotations:
-          summary: 'Corruption was found in the log of {{ $labels.instance }} of {{ $labels.job }}'
+          summary: 'Corruption was found in the log of {{ or $labels.pod $labels.instance }} of {{ $labels.job }}'
           description: 'Corruptions found since the node started: {{ $value }}. The disk returns different data than was written.'
           runbook: docs/reference/alerts.md#kingbuscorruption
 
@@ -364,6 +404,6 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: 'The log of {{ $labels.instance }} of {{ $labels.job }} is corrupt, and could not be repaired from another node'
+          summary: 'The log of {{ or $labels.pod $labels.instance }} of {{ $labels.job }} is corrupt, and could not be repaired from another node'
           description: 'Corrupt segments: {{ $value }}. Replicas that need them are disconnected. The node keeps retrying, and logs why the repair fails.'
           runbook: docs/reference/alerts.md#kingbusdamagestays

@@ -29,20 +29,29 @@ class Metrics:
             ["phase"],
             registry=self.registry,
         )
+        self._managed = Gauge(
+            "kingbus_operator_cluster_info",
+            "1 for each cluster that the active operator manages, until the cluster is deleted.",
+            ["cluster_namespace", "cluster_name"],  # Prometheus gives `namespace` that of the operator
+            registry=self.registry,
+        )
         self._phases: dict[tuple[str, str], str] = {}
         self._count()
 
     def set_phase(self, namespace: str, name: str, phase: str) -> None:
         self._phases[namespace, name] = phase
+        self._managed.labels(namespace, name).set(1)
         self._count()
 
     def forget(self, namespace: str, name: str) -> None:
-        self._phases.pop((namespace, name), None)
+        if self._phases.pop((namespace, name), None) is not None:
+            self._managed.remove(namespace, name)
         self._count()
 
     def reset_clusters(self) -> None:
         """Reset the number of clusters in each phase to zero, because this operator is no longer the active one."""
         self._phases.clear()
+        self._managed.clear()
         self._count()
 
     def _count(self) -> None:

@@ -51,7 +51,10 @@ FAILOVER_ALERTS = (
     "KingbusErrantTransactions",
     "KingbusRewindRefused",
     "KingbusErrantTransactionsSaved",
+    "KingbusAppliedLagHigh",
+    "KingbusNoReadReplica",
 )
+ARCHIVE_ALERTS = ("KingbusArchiveBehind", "KingbusForeignArchive", "KingbusBackupOld", "KingbusBackupMissing")
 COMPARISON = re.compile(r'("[^"]*")|(?<![=!<>~])(==|!=|<=|>=|<|>)(?![=~"])(?!\s*bool)')
 
 
@@ -174,9 +177,9 @@ def test_every_panel_shows_data_after_a_failover_and_a_backup(pool: Pool, tmp_pa
                     shown(values(expression))
             wait_panel("Commits", "== 0")
             wait_panel("Protected", "== 1")
-            wait_panel("Last failover", f"< time() - {int(failed) - 1}")
-            wait_panel("Newest backup", f"< time() - {second - 0.01}")
-            assert shown(dict(panels())["Restore from"]) == [pytest.approx(1000 * first, abs=1)]
+            wait_panel("Last failover", f">= 0 < time() - {int(failed) - 1}")
+            wait_panel("Newest backup", f">= 0 < time() - {second - 0.01}")
+            wait_panel("Restore from", f">= {1000 * first - 1} <= {1000 * first + 1}")
             assert shown('kingbus_managed_servers_rejoins{state="rewound"}') == [1]
             with closing(new.connect()) as locker:
                 locker.query("FLUSH TABLES WITH READ LOCK")
@@ -212,7 +215,7 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
 def test_every_alert_expression_finds_its_series(watched: MonitoredCluster) -> None:
     """Skips the alerts for `source.failover` and the archive, which are disabled here."""
     for name, expression in alerts():
-        if name in (*FAILOVER_ALERTS, "KingbusArchiveBehind", "KingbusBackupOld", "KingbusBackupMissing"):
+        if name in (*FAILOVER_ALERTS, *ARCHIVE_ALERTS):
             continue
         query = values(expression)
         wait_until(lambda query=query: watched.prometheus.query(query), 90, f"{name}: something for {query}")  # type: ignore[misc]
@@ -258,7 +261,7 @@ def test_dashboard_shows_correct_values(watched: MonitoredCluster) -> None:
         "Leader": [f"127.0.0.1:{watched.chain.leader.admin_port}"],
         "Follower lag": [node.name for node in watched.chain.cluster.nodes],
     }
-    value_labels = {"Source": "state", "Leader": "instance", "Follower lag": "member"}
+    value_labels = {"Source": "state", "Leader": "name", "Follower lag": "member"}
 
     def panel_values() -> dict[str, list[float] | list[str]]:
         found: dict[str, list[float] | list[str]] = {}
