@@ -1,4 +1,4 @@
-"""Bootstraps a cluster, marks its volumes, and reports the volumes and archives that need an administrator's decision."""
+"""Bootstraps a cluster, marks its volumes, and reports the volumes and archives that need a decision."""
 
 from __future__ import annotations
 
