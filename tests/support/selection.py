@@ -61,10 +61,12 @@ def pytest_ignore_collect(collection_path, config):
 
 def pytest_collection_modifyitems(config, items):
     part = config.getoption("--part")
-    deselected = _long_tests(items) if part or config.getoption("--slice") else set()
+    is_slice = bool(part or config.getoption("--slice"))
+    long_tests = _long_tests(items, check=is_slice)
+    deselected = set(long_tests) if is_slice else set()
     if config.getoption("--timeout") is None:
-        for item in items:
-            if item.get_closest_marker("long") is not None and item.get_closest_marker("timeout") is None:
+        for item in long_tests:
+            if item.get_closest_marker("timeout") is None:
                 item.add_marker(pytest.mark.timeout(LONG_TIMEOUT))
     if not config.getoption("--on-request"):
         deselected |= {item for item in items if item.get_closest_marker("on_request") is not None}
@@ -91,12 +93,12 @@ def _quick_tests(items, *, check):
     return set().union(*map(found.get, listed)).difference(*map(found.get, excluded))
 
 
-def _long_tests(items):
-    """Return the tests marked `long`. `long(but="mysql*")` exempts the cases that match, and one must."""
+def _long_tests(items, *, check):
+    """Return the tests marked `long`. `long(but="mysql*")` exempts the cases that match. With `check`, one must."""
     marks = {item: mark for item in items if (mark := item.get_closest_marker("long")) is not None}
     patterns = {item: mark.kwargs["but"] for item, mark in marks.items() if mark.kwargs}
     kept = {item for item, pattern in patterns.items() if fnmatchcase(item.name.partition("[")[2][:-1], pattern)}
-    if unknown := set(map(_function_of, patterns)) - set(map(_function_of, kept)):
+    if check and (unknown := set(map(_function_of, patterns)) - set(map(_function_of, kept))):
         raise pytest.UsageError(f"long(but=…) matches no case of {', '.join(sorted(unknown))}")
     return marks.keys() - kept
 
