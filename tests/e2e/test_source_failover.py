@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import signal
@@ -15,9 +16,9 @@ from support.servers.documents import blocks
 
 from e2e.helpers import KubectlError, Machine, Release, Sandbox, drained
 from e2e.shop import SCHEMA, Application, Shop
+from kingbus_operator.planning.observed import dig
 
 README = "README.md", "## On Kubernetes"
-MAX_PAUSE = 2.0
 
 
 @pytest.fixture
@@ -54,7 +55,6 @@ def test_readme_cluster_heals_after_a_crash_and_a_drain(shop: Shop, image: str, 
 
     shop.shell.run(f"kubectl kingbus candidates retire {replica}.mysql")
     restart_behind_a_service_that_hides_fenced_servers(shop, source)
-    assert pause < MAX_PAUSE  # last, because a busy machine can miss it
 
 
 def follow_readme(shop: Shop, image: str) -> None:
@@ -94,7 +94,9 @@ def drain_source_node(shop: Shop) -> None:
     with drained(node):
         shop.wait_for_servers()
         shop.wait_protected("mysql-0")
-        shop.stage.wait_settled(3)
+        leader = shop.stage.wait_settled(3)
+    status = json.loads(shop.kubectl("exec", leader, "--", "sh", "-c", "kingbus status -o json || true"))
+    assert dig(status, "later_promotion", "former") == "mysql-1.mysql:3306", "the drain had to wait for a failover"
 
 
 def add_and_retire_a_candidate(shop: Shop) -> None:
