@@ -1,5 +1,5 @@
-# Runs once: makes mysql-1 a replica of the cluster, and creates the database `shop`. A pod cannot do that when it
-# starts, because it cannot tell its first start from one after the loss of its volume.
+# Runs once: creates the database `shop`. A pod cannot do that when it starts, because it cannot tell its first start
+# from one after the loss of its volume.
 apiVersion: batch/v1
 kind: Job
 metadata: {name: mysql-setup}
@@ -16,7 +16,6 @@ spec:
           env:
             - {name: MYSQL_PWD, valueFrom: {secretKeyRef: {name: mysql, key: root}}}
             - {name: APP_PASSWORD, valueFrom: {secretKeyRef: {name: mysql, key: app}}}
-            - {name: REPL_PASSWORD, valueFrom: {secretKeyRef: {name: orders-replicas, key: repl}}}
           resources: {requests: {cpu: 10m, memory: 32Mi}}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command:
@@ -24,18 +23,10 @@ spec:
             - -ec
             - |
               on() { mysql --user=root --connect-timeout=2 --skip-column-names --host="$@"; }
-              until [ "$(on orders-source -e 'SELECT @@read_only')" = 0 ] && on mysql-1.mysql -e 'DO 0'; do sleep 1; done
+              until [ "$(on orders-source -e 'SELECT @@read_only')" = 0 ]; do sleep 1; done
               history=$(on orders-source -e 'SELECT @@gtid_executed')
               [ -z "$history" ] || exit 0  # a source with transactions is set up already
 
-              on mysql-1.mysql <<END
-              STOP REPLICA;
-              SET PERSIST replica_net_timeout = 10;
-              CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'orders-replicas', SOURCE_USER = 'repl',
-                SOURCE_PASSWORD = '$REPL_PASSWORD', SOURCE_AUTO_POSITION = 1, SOURCE_SSL = 1,
-                SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 1000000000, SOURCE_HEARTBEAT_PERIOD = 5;
-              START REPLICA;
-              END
               on orders-source <<END
               CREATE DATABASE shop;
               CREATE TABLE shop.products (id INT PRIMARY KEY, name VARCHAR(40), price DECIMAL(8, 2));

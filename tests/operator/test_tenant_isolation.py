@@ -112,6 +112,9 @@ def test_referencing_secret_requires_permission_to_get_it(tenant: Configuration,
         assert "Secret theirs," in await refusal(api, dumping)
         administrator = {"mode": "Manual", "candidates": [{"host": "mine"}], "adminSecretRef": {"name": "theirs"}}
         assert "Secret theirs," in await refusal(api, with_field(mine, "spec.source.failover", administrator))
+        fill = {"autoFill": {"credentialsSecretRef": {"name": "theirs"}, "toolImage": "mysql"}}
+        filling = with_field(with_field(mine, "spec.source.getPublicKey", value=True), "spec.source.failover", fill)
+        assert "Secret theirs," in await refusal(api, filling)
         certified = with_field(mine, "spec.access.tls", {"issuerRef": {"name": "any"}})
         most = with_field(mine, "spec.access.tls", {"secretRef": {"name": "mine"}})
         most = with_field(most, "spec.source.tls", {"mode": "VerifyCA", "secretRef": {"name": "mine"}})
@@ -135,6 +138,8 @@ def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namesp
         "metadata.namespace": namespace.name,
         "spec.source.tls": {"mode": "VerifyCA", "secretRef": mine},
         "spec.source.failover": {"adminSecretRef": {"name": "orders-source"}},
+        "spec.source.failover.autoFill": {"credentialsSecretRef": mine, "toolImage": "mysql"},
+        "spec.source.getPublicKey": True,
         "spec.access.tls": {"secretRef": mine},
         "spec.archive": {
             "url": "s3://mine/all",
