@@ -7,9 +7,9 @@ from typing import Final
 import click
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.cluster import Status
 from kingbus_node.api.connection import NoResponseError
 from kingbus_node.api.obstacles import leader_obstacle, node_obstacles
+from kingbus_node.api.source import Source
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.options import Duration
 from kingbus_node.cli.output import printable
@@ -40,14 +40,11 @@ def wait(client: AdminClient, condition: str, timeout: float) -> None:
                 # A fixed target, because under load the followers always trail the newest commit.
                 committed = status.commit_index if committed is None else committed
                 lagging = ", ".join(node_obstacles(status, committed).values())
-                obstacle = lagging if condition == "nodes" else _source_obstacle(status)
+                obstacle = lagging if condition == "nodes" else _source_obstacle(status.source)
         if not obstacle:
             return
     raise click.ClickException(f"timed out: {printable(obstacle, lines=True)}")
 
 
-def _source_obstacle(status: Status) -> str:
-    if status.archive is not None and status.archive.awaits_source:
-        return f"the cluster continues an archive, and has no source yet. {status.archive.choices}"
-    source = status.source
+def _source_obstacle(source: Source) -> str:
     return "" if source.state == "connected" else f"not replicating from the source: {source.error or source.state}"

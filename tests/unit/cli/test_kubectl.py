@@ -157,6 +157,13 @@ def test_source_switch_updates_the_spec(kubectl: Kubectl) -> None:
     assert kubectl.patches() == [{"paused": True, "source": NEW}, {"paused": False}]
 
 
+def test_source_switch_among_managed_servers_leaves_the_spec_as_in_git(kubectl: Kubectl) -> None:
+    failover = {"mode": "Automatic", "candidates": NEW["endpoints"], "revision": 1}
+    kubectl.set_clusters(cluster("orders") | {"spec": {"source": OLD | {"failover": failover}}})
+    assert kubectl.run("source", "switch", "db2:3307").returncode == 0
+    assert (kubectl.node.calls[0][:2], kubectl.patches()) == (("switch", {"endpoints": ["db2:3307"]}), [])
+
+
 def test_refused_source_switch_restores_the_spec(kubectl: Kubectl) -> None:
     kubectl.node.refusal = CommandRejected("it lacks transactions")
     done = kubectl.run("source", "switch", "db2:3307")

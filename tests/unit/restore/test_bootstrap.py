@@ -28,6 +28,7 @@ from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import ArchiveSettings, Config
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.failover.state import is_primary
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.errors import RestoreError
@@ -37,6 +38,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
 REQUEST = BootstrapRequest(from_archive=True, cluster_id="new", voters=3)
+CONTINUE = BootstrapRequest(continue_archive=True, cluster_id="new", voters=3)
 
 
 class LostCluster:
@@ -227,6 +229,37 @@ def test_archive_is_superseded_only_by_one_that_contains_it(lost: LostCluster) -
             node.start(BootstrapRequest(from_archive=True))
         node.start(BootstrapRequest(from_archive=True, archive="a"))
         assert str(log.state.executed) == executed(21)
+
+
+def test_continued_archive_has_no_route_even_without_failover(lost: LostCluster) -> None:
+    with lost.node() as (node, log, _):
+        node.start(CONTINUE)
+        metadata = log.state.metadata | {"opened": None}  # a leader without failover deletes this key
+        assert (str(log.state.executed), metadata.awaits_source) == (executed(20), True)
+        assert not is_primary(lost.config, metadata, "db1:3306")
+
+
+def test_continue_archive_starts_empty_only_once_the_store_shows_no_binlogs(lost: LostCluster) -> None:
+    max((lost.bucket / "a").iterdir()).write_bytes(b"unreadable")
+    with lost.node() as (node, log, cluster):
+        with pytest.raises(CommandRejected):
+            node.start(CONTINUE)
+        assert cluster.is_new
+        shutil.rmtree(lost.bucket / "a")
+        assert node.start(CONTINUE).cluster_id == "new"
+        assert (log.state.file, log.state.metadata.awaits_source, cluster.expected_voters) == (None, False, 3)
+
+
+def test_own_archive_is_preferred_to_a_later_or_unreadable_one(lost: LostCluster) -> None:
+    with lost.node() as (node, log, _):
+        node.start(CONTINUE)
+        parts = list(log.state.metadata.archive.parts)
+        upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
+    assert open_archive(lost.config.archive, None, lambda: "unknown").parts == parts
+    (lost.bucket / "b").mkdir()
+    (lost.bucket / "b" / f"{1:020d}").write_bytes(b"unreadable")
+    assert open_archive(lost.config.archive, None, lambda: "old").parts == parts[:1]
+    assert open_archive(lost.config.archive, None, lambda: "new").parts == parts
 
 
 def test_superseded_cold_archive_is_not_needed(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:

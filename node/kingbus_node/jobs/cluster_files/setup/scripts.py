@@ -35,8 +35,11 @@ done
 """
 # A cluster is degraded until its new nodes have caught up. The wait is bounded, because it may have other problems.
 _WAIT_HEALTHY: Final = "for try in $(seq 30); do kingbus status --check >/dev/null && break; sleep 1; done\n"
-# With failover it stays degraded until its candidates replicate.
-_WAIT_CONNECTED: Final = "kingbus wait nodes\nkingbus wait source --timeout 1m\n"
+# With failover it stays degraded until its candidates replicate. A cluster that continues an archive has no source yet.
+_WAIT_CONNECTED: Final = """\
+kingbus wait nodes
+kingbus archive status -o json | grep -q '"awaits_source": true' || kingbus wait source --timeout 1m
+"""
 
 
 def write_environment(files: ClusterFiles) -> None:
