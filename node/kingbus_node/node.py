@@ -42,7 +42,7 @@ from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.release import release_source
-from kingbus_node.failover.state import routed_server
+from kingbus_node.failover.state import read_fallback, routed_server
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.healing.healer import Healer
@@ -53,6 +53,7 @@ from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.kube.api import expected_cluster
 from kingbus_node.kube.deletion import Deletion
 from kingbus_node.kube.leader_service import LeaderService
+from kingbus_node.kube.read_service import ReadService
 from kingbus_node.kube.source_service import Routing, SourceService
 from kingbus_node.raft.errors import ConsensusError, OutdatedLogError
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, policy_of
@@ -366,13 +367,18 @@ class Node:
         self._ingest.await_hand_over()
 
     def _start_kube_services(self, topology: Topology) -> None:
-        """In Kubernetes, start the threads that update the leader and source Services while this node leads."""
+        """In Kubernetes, start the threads that update the cluster's Services while this node leads."""
         routing = Routing(
             lambda: routed_server(self.config, self._log.state.metadata),
             topology.identified_ip,
             topology.is_same_server,
         )
-        for service in (LeaderService.in_pod(), SourceService.in_pod(routing)):
+        fallback = Routing(
+            lambda: read_fallback(self.config, topology.metadata), topology.identified_ip, topology.is_same_server
+        )
+        source = SourceService.in_pod(routing)
+        reads = ReadService.beside(source, fallback, lambda: topology.metadata.read_route.servers) if source else None
+        for service in (LeaderService.in_pod(), source, reads):
             if service is not None:
                 self._cleanup.callback(service.thread.stop)
                 service.thread.start()

@@ -68,7 +68,7 @@ class Leader:
         self.source, self.identified, self.also_at = source, identified, also_at
         self._names.update({DB1.host: dns, DB2.host: dns})
         self._term += 1
-        self.service()._sync(source, identified, self._term)
+        self.service()._sync(self._term)
         return self.addresses()
 
     def addresses(self):

@@ -27,7 +27,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.history import last_failover, later_promotion
-from kingbus_node.failover.state import is_primary
+from kingbus_node.failover.state import Routes, current_routes, is_primary
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.source_choice import describe_choices, undecided_archives
@@ -232,14 +232,9 @@ class NodeBackend:
         """Return whether applications should write to this server. Return False if this node cannot know."""
         return self.lease.unready_reason() is None and is_primary(self.config, self.log.state.metadata, server)
 
-    def find_primary(self, servers: Sequence[str]) -> tuple[str | None, int] | None:
-        """Return which of `servers` to write to, if any, and as of which log entry. None if this node cannot know."""
-        if self.lease.unready_reason() is not None:
-            return None
-        state = self.log.state
-        source = first_endpoint(self.config, state.metadata)
-        is_routed = str(source) in servers and is_primary(self.config, state.metadata, str(source))
-        return str(source) if is_routed else None, state.index
+    def routes(self) -> Routes | None:
+        """Return the servers to write to and to read from, or None if this node cannot know."""
+        return current_routes(self.config, self.log.state) if self.lease.unready_reason() is None else None
 
     def replicas(self) -> list[Replica]:
         return admin_status.replicas(self.supervisor.connections.replicas(), self.reader, self.config.node.name)

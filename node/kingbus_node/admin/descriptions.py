@@ -203,7 +203,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "server": "The source's HOST:PORT.",
         "open": "Clients can write to the source; null if it cannot be polled.",
         "protected": "Whether the source is protected.",
-        "candidates": "The servers that are configured as possible next sources.",
+        "candidates": "The servers that are configured as possible next sources, and the read replicas.",
         "promotion": "The current step of a running promotion; null if there is none.",
         "warnings": "Conditions on the servers that Kingbus cannot verify.",
         "managed": "Kingbus may fence, drain and promote servers; null if the leader is of an earlier release.",
@@ -326,6 +326,9 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "takes_reads": "Whether the address for reads leads to it.",
         "read_obstacle": "Why a server other than the source takes no reads; otherwise empty.",
         "reads_only": "Whether it is listed in `source.failover.read_replicas`, so that it is never promoted.",
+        "unfinished": "Whether a command is changing its data, or was interrupted.",
+        "may_be_empty": "Whether it is no replica and has none of the cluster's transactions, or refuses the login as "
+        "a new server would.",
     },
     "Serving": {
         "nodes": "The HOST:PORT at which replicas reach each node, where it is known. Nodes that are up come first.",

@@ -236,7 +236,7 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
     for server in servers:
         if server.role == "source":
             continue
-        name = f"the {server.role} {server.server}"
+        name = f"the {'read replica' if server.reads_only else server.role} {server.server}"
         if server.state == "unknown":
             yield Finding(f"{name} has not been polled yet")
         elif server.state == "down":
@@ -256,6 +256,9 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
             if server.role == "candidate":  # rejoining would leave out the data that is older than the binlogs
                 advice += f". {describe_refill(server.server)} instead"
             yield Finding(f"{name} is not a replica", advice=advice)
+        elif server.reads_only:
+            if server.read_obstacle:
+                yield Finding(f"{name} takes no reads", f"it {server.read_obstacle}", f"Fix that, or {_RETIRE_ADVICE}")
         elif server.obstacle and is_protected:  # or else the finding about protection comes first
             yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", f"Fix that, or {_RETIRE_ADVICE}")
         elif server.behind:

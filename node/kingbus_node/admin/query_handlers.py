@@ -66,13 +66,19 @@ class QueryHandlers:
         )
 
     async def route(self, request: web.Request) -> web.Response:
-        """Tell a load balancer which of the servers that it names is the one to write to. No other is ever named."""
+        """Tell a load balancer which of the servers that it names take writes and reads. No other is ever named."""
         names = {_with_brackets(name): name for name in request.query.get("servers", "").split(",")}
-        found = await self._probe(lambda: self._node.find_primary(list(names)))
-        if found is None:
+        routes = await self._probe(self._node.routes)
+        if routes is None:
             return web.Response(status=HTTPStatus.NO_CONTENT)
-        server, index = found
-        headers = {"Kingbus-Source": "none" if server is None else names[server], "Kingbus-Index": str(index)}
+        headers = {
+            "Kingbus-Source": "none" if routes.source is None else names.get(routes.source, "none"),
+            "Kingbus-Index": str(routes.index),
+            "Kingbus-Read-Fallback": "source" if routes.reads_from_source else "none",
+        }
+        if routes.readers is not None:
+            readers = [names[server] for server in routes.readers if server in names]
+            headers |= {"Kingbus-Readers": ",".join(readers) or "none", "Kingbus-Reader-Count": str(len(readers))}
         return web.Response(status=HTTPStatus.NO_CONTENT, headers=headers)
 
     async def _probe(self, check: Callable[[], _T]) -> _T:

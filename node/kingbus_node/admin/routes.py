@@ -19,7 +19,9 @@ _LOCAL = {"local": "true: return only this node's view, without querying the oth
 _ALL = {"all": "true: include disconnected replicas, with their last known state"} | _LOCAL
 _SERVERS = {
     "servers": "HOST:PORT of each server, with commas. The header Kingbus-Source names one of them, or none, as of "
-    "the log entry in Kingbus-Index. A node without quorum contact sends neither"
+    "the log entry in Kingbus-Index. Once the leader has confirmed the replicas that take reads, Kingbus-Readers "
+    "lists them, or none, and Kingbus-Reader-Count counts them. Kingbus-Read-Fallback is source or none. A node "
+    "without quorum contact sends none of these headers"
 }
 _FILES = {
     "from": "begin with this file. The list is empty if there is no such file",
@@ -51,7 +53,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("GET", "/", "Show the status page", queries.page, media="text/html"),
         Route("GET", "/livez", "Check that the process is alive", queries.livez, live),
         Route("GET", "/readyz", "Check that this node can serve replicas", queries.readyz, ready),
-        Route("GET", "/route", "Choose the server to write to, for a load balancer", queries.route, query=_SERVERS),
+        Route("GET", "/route", "Tell a load balancer where writes and reads go", queries.route, query=_SERVERS),
         Route("GET", "/metrics", "Get metrics in Prometheus text format", queries.metrics, media="text/plain"),
         Route("GET", "/openapi.json", "Get the OpenAPI document", openapi, {"type": "object"}),
         Route("GET", "/v1/status", "Get health, members, source, GTID sets, replicas and storage", queries.status,

@@ -57,6 +57,8 @@ class ServerHealth:
     takes_reads: bool = False
     read_obstacle: str = ""
     reads_only: bool = False
+    unfinished: bool = False
+    may_be_empty: bool = False
 
 
 @dataclass(frozen=True, slots=True)

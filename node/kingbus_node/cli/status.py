@@ -143,6 +143,7 @@ def report(status: Status) -> Report:
             **numbered("Warning", source.warnings),
             **retention_rows(source),
             **_protection_rows(status.protected, health),
+            **_read_rows(status.servers),
             **_comparison_rows(status.servers),
             **_promotion_rows(status.last_failover, status.later_promotion),
             **_saved_errant_rows(status.saved_errant),
@@ -214,6 +215,21 @@ def _protection_rows(protected: Protection | None, health: HealthLines) -> dict[
         return {}
     reasons = health.join_unprinted(protected.reasons)
     return {"Protected": "yes" if protected.state == "protected" else f"no: {reasons}" if reasons else "no"}
+
+
+def _read_rows(servers: Sequence[ServerHealth]) -> dict[str, str]:
+    """Say which servers take reads, and why the others do not. A leader of an earlier release reports neither."""
+    readers = [
+        f"{text(one.server)} ({'the source' if one.role == 'source' else _describe_lag(one.applied_lag_seconds)})"
+        for one in servers
+        if one.takes_reads
+    ]
+    others = [text(f"{one.server} {one.read_obstacle}") for one in servers if one.read_obstacle]
+    return {"Reads": ", ".join(readers) or "no server", **numbered("No reads", others)} if readers or others else {}
+
+
+def _describe_lag(seconds: float | None) -> str:
+    return "lag unknown" if seconds is None else f"{seconds:.0f} s behind"
 
 
 def _comparison_rows(servers: Sequence[ServerHealth]) -> dict[str, str]:

@@ -172,6 +172,9 @@ class Failover(_Section):
     """Switchover and failover of the source.
 
     ``candidates``: servers that can be promoted, in addition to ``source.endpoints``.
+    ``read_replicas``: servers that are managed and take reads, but are never promoted, even if another list has them.
+    ``max_read_lag``: seconds by which a replica that takes reads may be behind the log.
+    ``read_from_source``: whether reads go to the source while no replica takes them.
     ``after``: seconds for which the source must be unreachable before automatic failover.
     ``stalled_after``: the same for a source that answers, but whose commits stand still.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
@@ -180,6 +183,9 @@ class Failover(_Section):
 
     mode: FailoverMode = "off"
     candidates: Endpoints = ()
+    read_replicas: Endpoints = ()
+    max_read_lag: Annotated[Duration, Field(ge=1)] = 10.0
+    read_from_source: bool = True
     after: Annotated[Duration, Field(ge=1)] = 10.0
     stalled_after: Annotated[Duration, Field(ge=5)] = 30.0
     rejoin: Annotated[RejoinMode, Keyword] = "manual"
@@ -214,8 +220,8 @@ class SourceSettings(_Section):
 
     @property
     def servers(self) -> tuple[Address, ...]:
-        """All servers that are or can become the source."""
-        return tuple(dict.fromkeys((*self.endpoints, *self.failover.candidates)))
+        """The managed servers: the source, the candidates and the read replicas."""
+        return tuple(dict.fromkeys((*self.endpoints, *self.failover.candidates, *self.failover.read_replicas)))
 
 
 class Retention(_Section):

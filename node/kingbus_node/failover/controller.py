@@ -54,6 +54,7 @@ from kingbus_node.failover.outlook import (
     warnings,
 )
 from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message, describe_accepted_doubt
+from kingbus_node.failover.read_router import routing_reads
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.state import is_primary
@@ -63,7 +64,7 @@ from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutcomeUnknownError
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import Changes, Metadata, Promotion
+from kingbus_node.store.metadata import Changes, Metadata, Promotion, ReadRoute
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -316,7 +317,11 @@ class FailoverController:
             self.thread.wait(leader_term, until=lambda: self.topology.is_polled)
             return
         if self.topology.metadata.cluster_uuid:
-            with contextlib.suppress(ConfigError), self.topology.polling(leader_term):
+            with (
+                contextlib.suppress(ConfigError),
+                self.topology.polling(leader_term),
+                routing_reads(self.topology, leader_term),
+            ):
                 self._reconcile(leader_term)
         self._sleep(leader_term, _ROUND_INTERVAL)
 
@@ -375,7 +380,8 @@ class FailoverController:
     def _unmanaged(self) -> Changes:
         """Return the change that deletes the metadata about servers that Kingbus does not manage, or does not poll."""
         unprotected = {} if self.topology.is_polled else Metadata.protected.to(())
-        return Metadata.writable.to(None) | Metadata.promotion.to(None) | Metadata.drained.to(()) | unprotected
+        routes = Metadata.writable.to(None) | Metadata.read_route.to(ReadRoute())
+        return routes | Metadata.promotion.to(None) | Metadata.drained.to(()) | unprotected
 
     def _run_promotion(self, leader_term: LeaderTerm) -> None:
         promotion = self.topology.metadata.promotion

@@ -33,6 +33,8 @@ _CANDIDATE_WAIT: Final = 5.0
 """Seconds that a drained source keeps its clients while no candidate is ready. One may be about to be polled."""
 _RETRY_AFTER: Final = 15.0
 """Seconds between a failed switchover and the next attempt. The source is fenced meanwhile."""
+_READERS_WAIT: Final = 1.5
+"""Seconds between a replica's leaving the route for reads and its fence. kube-proxy applies one change a second."""
 _COMMAND_TIMEOUT: Final = 60.0
 _UNDO_WAIT: Final = 10.0
 _POLL_INTERVAL: Final = 0.05
@@ -50,10 +52,20 @@ def drain_target(seen: Observation) -> Address | None:
 class _Drain:
     """This leader's progress with one server. The times are those of `time.monotonic`."""
 
-    since: float
+    since: float  # for a replica, since it was last seen in the route for reads
     next_switchover: float = 0.0  # infinite from a request until the server is fenced
     is_fencing: bool = False  # it may be fenced, and still have clients
     is_done: bool = False
+
+
+def _may_get_readers(seen: Observation, endpoint: Address, status: PolledServer, drain: _Drain) -> bool:
+    """Return whether a load balancer may still send readers to a drained replica, whose fence would refuse them."""
+    if status.access.is_fenced or status.upstream is None:
+        return False
+    if str(endpoint) in seen.metadata.read_route.servers:
+        drain.since = time.monotonic()
+        return True
+    return time.monotonic() < drain.since + _READERS_WAIT
 
 
 class Drainer:
@@ -125,7 +137,11 @@ class Drainer:
                 continue
             drain = self._drains.setdefault(endpoint, _Drain(time.monotonic()))
             try:
-                if endpoint != seen.source or not self._hand_over(leader_term, seen, status, drain):
+                if endpoint == seen.source:
+                    must_wait = self._hand_over(leader_term, seen, status, drain)
+                else:
+                    must_wait = _may_get_readers(seen, endpoint, status, drain)
+                if not must_wait:
                     self._fence(leader_term, endpoint, status, drain)
             except ServerError as error:  # continue with the remaining servers
                 problems.append(f"cannot fence {endpoint}, which is drained: {error}")

@@ -7,9 +7,8 @@ import logging
 import socket
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -23,6 +22,7 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.requirements import RunByOthers
 from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.source.settings import poller_must_reconnect
 from kingbus_node.store.log import Log
@@ -53,7 +53,8 @@ class LastPoll:
     age: float = 0.0  # seconds from `at` until it was observed
     outdated: bool = False  # Kingbus has changed the server since `at`
     log_gtids: ExecutedSet | None = None  # the log's GTIDs before the poll began
-    earlier_gtids: ExecutedSet | None = None  # the log's GTIDs at least `MAX_LAG` before that
+    lag: AppliedLag = field(default_factory=AppliedLag)
+    failures: int = 0  # the polls that have failed since this one
     ip: str | None = None  # at which the server answered
     earlier_xa: frozenset[str] | None = None  # the `PolledServer.prepared_xa` of an earlier poll
 
@@ -91,10 +92,7 @@ class LastPoll:
 
     @property
     def is_behind(self) -> bool:
-        status, earlier = self.current, self.earlier_gtids
-        if status is None or not earlier or earlier.flavor is not status.dialect.flavor:
-            return False
-        return bool(unapplied_gtids(status, earlier))
+        return self.current is not None and self.lag.at_least >= MAX_LAG
 
 
 def lost_gtids(gtids: ServerGtids, log_gtids: ExecutedSet | None) -> str:
@@ -107,6 +105,10 @@ def lost_gtids(gtids: ServerGtids, log_gtids: ExecutedSet | None) -> str:
 def unapplied_gtids(status: PolledServer, log_gtids: ExecutedSet) -> str:
     """Return those of the log's GTIDs that a server has not applied, as text. It may have deleted idle domains."""
     return str(compare(status.gtids, log_gtids).unapplied(ignore_unknown_domains=True))
+
+
+def _lacks(status: PolledServer, log_gtids: ExecutedSet) -> bool:
+    return log_gtids.flavor is status.dialect.flavor and bool(unapplied_gtids(status, log_gtids))
 
 
 MayChange = Callable[[Address, PolledServer], bool]
@@ -133,7 +135,7 @@ class _Poller:
         self._limit = ConnectionLimit(endpoint)
         self._log = log
         self._uuid = log.state.metadata.cluster_uuid
-        self._samples: deque[tuple[float, ExecutedSet | None]] = deque()  # the log's GTIDs at each recent poll
+        self._lag = LagMeter()
         self._interrupter = Interrupter()
         self._ip: str | None = None
         self._filters_at = 0.0  # when to ask again for filters that could not be read
@@ -171,7 +173,7 @@ class _Poller:
                     problem, valid_for = _check_account(server, self._endpoint, self._settings)
                     check_at = started + valid_for
                 log_gtids = self._log.state.executed
-                earlier_gtids = self._sample(started, log_gtids)
+                self._lag.sample(started, log_gtids)
                 status = server.poll(is_routine=True)
                 if filters is None:
                     filters = self._filters(status)
@@ -193,7 +195,7 @@ class _Poller:
                         status,
                         at=started,
                         log_gtids=log_gtids,
-                        earlier_gtids=earlier_gtids,
+                        lag=self._lag.measure(partial(_lacks, status)),
                         ip=self._ip,
                         earlier_xa=None if last is None else last.prepared_xa,
                     )
@@ -212,14 +214,6 @@ class _Poller:
             server.close()
         self._interrupter.close()
 
-    def _sample(self, now: float, log_gtids: ExecutedSet | None) -> ExecutedSet | None:
-        """Remember the log's GTIDs, and return the newest ones that are at least `MAX_LAG` old."""
-        samples = self._samples
-        samples.append((now, log_gtids))
-        while len(samples) > 1 and now - samples[1][0] >= MAX_LAG:
-            samples.popleft()
-        return samples[0][1] if now - samples[0][0] >= MAX_LAG else None
-
     def _filters(self, status: PolledServer) -> tuple[str, ...] | None:
         """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
         has_moved = status.gtids.executed != (self.last_poll.status or status).gtids.executed
@@ -234,8 +228,13 @@ class _Poller:
         poll, error = self.last_poll, str(cause)
         if error != poll.error and not self._interrupter.stopped.is_set():
             logger.info("cannot poll %s: %s", self._endpoint, error)
+        self._lag.sample(time.monotonic(), self._log.state.executed)  # a server falls behind while it is down, too
         self.last_poll = replace(
-            poll, error=error, refused=isinstance(cause, Refused), run_by_others=isinstance(cause, RunByOthers)
+            poll,
+            error=error,
+            failures=poll.failures + 1,
+            refused=isinstance(cause, Refused),
+            run_by_others=isinstance(cause, RunByOthers),
         )
 
 

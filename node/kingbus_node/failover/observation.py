@@ -20,7 +20,7 @@ from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import Outage
-from kingbus_node.failover.protection import candidate_problems, is_repointing, is_this_cluster, why_no_failover
+from kingbus_node.failover.protection import Reason, candidate_problems, is_repointing, is_this_cluster, why_no_failover
 from kingbus_node.failover.restarts import recent_restarts
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
 from kingbus_node.source.metadata import source_identity
@@ -56,6 +56,9 @@ class Observation:
     def is_managed(self) -> bool:
         """Whether Kingbus may fence and promote servers."""
         return self.config.source.failover.mode != "off"
+
+    def is_reads_only(self, endpoint: Address) -> bool:
+        return endpoint in self.config.source.failover.read_replicas
 
     def poll(self, endpoint: Address) -> LastPoll:
         return self.polls.get(endpoint, LastPoll())
@@ -278,6 +281,9 @@ class Observation:
         return [self._candidate(endpoint, poll) for endpoint, poll in self.polls.items() if endpoint != self.source]
 
     def _candidate(self, endpoint: Address, poll: LastPoll) -> Candidate:
+        access_mode = None if poll.current is None else poll.current.access.mode.value
+        if self.is_reads_only(endpoint):
+            return Candidate(str(endpoint), False, [Reason.READS_ONLY], access_mode)
         if poll.current is not None and poll.outdated:
             reasons = ["has not been polled since it was last changed: try again"]
         else:
@@ -292,7 +298,6 @@ class Observation:
             others = [other.status.identity.key for at, other in self.polls.items() if at != endpoint and other.status]
             if status.identity.key in (*others, source_identity(self.state)):
                 reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
-        access_mode = None if poll.current is None else poll.current.access.mode.value
         return Candidate(str(endpoint), not reasons, reasons, access_mode)
 
     def promotable(self) -> list[Address]:
@@ -320,7 +325,8 @@ class Observation:
     def awaits_repointing(self) -> bool:
         """Return whether no candidate can be promoted now, but one is about to be repointed."""
         stranded = (
-            self.is_stranded(endpoint, status) and not self.why_filtered(endpoint, status)
+            self.is_stranded(endpoint, status)
+            and not (self.why_filtered(endpoint, status) or self.is_reads_only(endpoint))
             for endpoint, poll in self.polls.items()
             if endpoint not in self.repoint_failures and (status := poll.current) is not None
         )

@@ -20,8 +20,17 @@ from kingbus_node.failover.faults import Kind, Obstacle, failover_obstacle, sour
 from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.protection import Reason, unprotected_reasons, why_no_failover, why_not_replica, why_stranger
+from kingbus_node.failover.protection import (
+    Reason,
+    may_be_empty,
+    unprotected_reasons,
+    why_no_failover,
+    why_not_replica,
+    why_stranger,
+)
+from kingbus_node.failover.read_decisions import why_no_reads
 from kingbus_node.failover.rejoin_decisions import current_rejoin
+from kingbus_node.failover.state import read_fallback
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.util.addresses import Address
@@ -109,15 +118,43 @@ def describe_awaited_xa(endpoint: Address, source: Address) -> str:
 def server_health(seen: Observation) -> list[ServerHealth]:
     """Return the state of each managed server; an empty list while this node does not poll them."""
     obstacles = {candidate.server: candidate.reasons[0] for candidate in seen.candidates() if candidate.reasons}
+    fallback = read_fallback(seen.config, seen.metadata) if seen.is_managed else None
+    readers = list(seen.metadata.read_route.servers) if fallback is None else [str(fallback)]
     return [
         replace(
             _server_health(seen, at, poll, obstacles.get(str(at), "")),
             rejoin=_rejoin(seen, at),
             restarts=len(seen.recent_restarts()) if at == seen.source else 0,
             compared_at=_compared_at(seen, at),
+            applied_lag_seconds=None if at == seen.source else _applied_lag(poll),
+            takes_reads=str(at) in readers,
+            read_obstacle="" if str(at) in readers else _read_obstacle(seen, at),
+            reads_only=seen.is_reads_only(at),
+            unfinished=at != seen.source and _is_unfinished(poll),
+            may_be_empty=at != seen.source and not _is_unfinished(poll) and _may_be_empty(seen, at, poll),
         )
         for at, poll in seen.polls.items()
     ]
+
+
+def _applied_lag(poll: LastPoll) -> float | None:
+    return None if poll.current is None or poll.current.upstream is None else round(poll.lag.at_least, 1)
+
+
+def _read_obstacle(seen: Observation, endpoint: Address) -> str:
+    return (why_no_reads(seen, endpoint) or "") if seen.is_managed and endpoint != seen.source else ""
+
+
+def _is_unfinished(poll: LastPoll) -> bool:
+    return poll.current is not None and (poll.current.unfinished or poll.current.is_held)
+
+
+def _may_be_empty(seen: Observation, endpoint: Address, poll: LastPoll) -> bool:
+    if (status := poll.current) is None:
+        return poll.refused and not poll.run_by_others
+    if status.dialect.flavor is not seen.state.flavor:
+        return False
+    return bool(why_stranger(endpoint, status, seen.state)) or may_be_empty(status, seen.state)
 
 
 def _compared_at(seen: Observation, endpoint: Address) -> int | None:
@@ -237,7 +274,7 @@ def _describe_obstacle(seen: Observation) -> tuple[str, str]:
 
 def rewind_first(servers: Sequence[ServerHealth]) -> str:
     """Return the words to put before the advice to promote, if no candidate can be promoted until it is rewound."""
-    others = [server for server in servers if server.role != "source"]
+    others = [server for server in servers if server.role != "source" and not server.reads_only]
     if any(server.state == "up" and not server.obstacle for server in others):
         return ""
     by_hand = (server for server in others if server.rejoin is None or not _needs_no_command(server.rejoin))

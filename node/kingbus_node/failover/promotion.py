@@ -222,7 +222,8 @@ class PromotionRunner:
         leader_term.check()
         if self._topology.metadata.promotion != request:
             raise CommandRejected("a later promotion request has superseded this one")
-        if not self._topology.manages(Address.parse(request.to)):
+        target = Address.parse(request.to)
+        if not self._topology.manages(target) or target in self._topology.config.source.failover.read_replicas:
             raise CommandRejected(f"{request.to} is not in source.failover.candidates of the leader's configuration")
 
     def _has_recovered(self, failed: Address | None) -> bool:

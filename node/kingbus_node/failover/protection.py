@@ -38,6 +38,7 @@ class Reason(StrEnum):
     """The members of `Candidate.reasons` and `Protection.reasons` that code tells apart from the others."""
 
     REPOINTING = "is being repointed to a working node"
+    READS_ONLY = "is listed for reads only"
     NOT_POLLED_YET = "this leader has not looked at the servers yet"
     WAS_PROTECTED = "the log has all commits that clients saw before the source failed, so a failover loses none"
     DISK_STUCK = "commits are waiting for the source's disk"
@@ -133,7 +134,7 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
     """Return why a server cannot be a replica, or None. A replica silently skips events with its own server_id."""
     if status.unfinished:
         return UNFINISHED
-    if _may_be_empty(status, state):
+    if may_be_empty(status, state):
         return (
             "may lack the source's data: it is not a replica, and neither has GTIDs to compare yet. If it is empty, "
             f"fill it with `kingbus replicas add {endpoint}`"
@@ -158,7 +159,7 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
     return None
 
 
-def _may_be_empty(status: PolledServer, state: LogState) -> bool:
+def may_be_empty(status: PolledServer, state: LogState) -> bool:
     """Return whether nothing shows that a server has the source's data, which can be older than the first GTID."""
     if state.executed is None or state.executed or status.gtids.executed or status.upstream is not None:
         return False
@@ -240,6 +241,7 @@ def unprotected_reasons(
         yield why
         return
     yield from source_problems(source, polls.get(source, LastPoll()), state)
+    candidates = [one for one in candidates if Reason.READS_ONLY not in one.reasons]
     if not candidates:
         yield "no candidate can be promoted: add one with `kingbus candidates add`"
     elif not any(c.able for c in candidates):

@@ -100,7 +100,7 @@ class TopologyReconciler:
                     with self._topology.connect(endpoint) as server:
                         self._correct_replica(leader_term, endpoint, server)
                 except ServerError as error:  # continue with the remaining servers
-                    problems.append(f"{endpoint}: {error}")
+                    problems.append((endpoint, f"{endpoint}: {error}"))
         seen = self._topology.observe()
         for endpoint in seen.polls:
             if (status := seen.status(endpoint)) is not None:
@@ -109,9 +109,10 @@ class TopologyReconciler:
                         leader_term, seen, endpoint, status, urgent=seen.poll(seen.source).failed or seen.is_stalled
                     )
             if failure := self._topology.repoint_failures.get(endpoint):
-                problems.append(failure)
-        if problems:
-            raise CommandRejected("; ".join(problems))
+                problems.append((endpoint, failure))
+        # These problems end the protection, for which a read replica does not count. Its own status shows its state.
+        if texts := [text for endpoint, text in problems if not seen.is_reads_only(endpoint)]:
+            raise CommandRejected("; ".join(texts))
 
     def _correct_replica(self, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
         seen, status = self._topology.observe_again(leader_term, endpoint, server)

@@ -1,11 +1,15 @@
-"""The cluster metadata that routes applications to the source, and that records its events."""
+"""The cluster metadata that routes applications to the servers, and that records the source's events."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
 
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.source import settings
 from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 
@@ -35,3 +39,30 @@ def is_primary(config: Config, metadata: Metadata, server: str) -> bool:
     writable = metadata.writable
     is_writable = writable is None or (writable is not False and writable.server == server)
     return is_writable and server == str(settings.first_endpoint(config, metadata))
+
+
+def read_fallback(config: Config, metadata: Metadata) -> Address | None:
+    """Return the source if it takes the reads, because no replica does."""
+    if metadata.read_route.servers or not config.source.failover.read_from_source:
+        return None
+    return routed_server(config, metadata)
+
+
+@dataclass(frozen=True, slots=True)
+class Routes:
+    """What a node tells a load balancer, as of the log entry `index`."""
+
+    index: int
+    source: str | None
+    readers: Sequence[str] | None  # None until the leader has confirmed them, which earlier releases never do
+    reads_from_source: bool
+
+
+def current_routes(config: Config, state: LogState) -> Routes:
+    source, route = str(settings.first_endpoint(config, state.metadata)), state.metadata.read_route
+    return Routes(
+        state.index,
+        source if is_primary(config, state.metadata, source) else None,
+        list(route.servers) if route.term == state.term or not route.servers else None,
+        config.source.failover.read_from_source,
+    )

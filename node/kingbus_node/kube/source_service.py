@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -44,14 +44,24 @@ class Routing:
         return server, None if server is None else self.identified_ip(server)
 
 
+@dataclass(frozen=True, slots=True)
+class Endpoints:
+    """The contents of an EndpointSlice."""
+
+    ips: Sequence[str]
+    port: int
+    source: str = ""  # see `SOURCE_ANNOTATION`
+    is_settled: bool = True  # otherwise DNS must be watched
+
+
 class SourceService:
     """Points the source Service at the writable server. The caller runs `thread`."""
 
     def __init__(self, slices: ServiceApi, name: str, routing: Routing) -> None:
-        self._slices = slices
-        self._name = name
+        self.slices = slices
+        self.name = name
         self._routing = routing
-        self.thread = LeaderThread("source-service", self._follow)
+        self.thread = LeaderThread(f"service-{name}", self._follow)
 
     @classmethod
     def in_pod(cls, routing: Routing, environ: Mapping[str, str] = os.environ) -> SourceService | None:
@@ -60,51 +70,61 @@ class SourceService:
         return None if not name or slices is None else cls(slices, name, routing)
 
     def _follow(self, leader_term: LeaderTerm) -> None:
-        target = self._routing.target()
+        target = self._target()
         try:
-            is_settled = self._sync(*target, leader_term.term)
+            is_settled = self._sync(leader_term.term)
         except ApiError as error:
             is_settled = False
-            logger.warning(
-                "could not update the source's Service; retrying", extra={"service": self._name, "error": str(error)}
-            )
+            logger.warning("could not update the Service; retrying", extra={"service": self.name, "error": str(error)})
         again_at = time.monotonic() + (_RESYNC_INTERVAL if is_settled else _RETRY_INTERVAL)
-        while time.monotonic() < again_at and not self.thread.is_over(leader_term) and self._routing.target() == target:
+        while time.monotonic() < again_at and not self.thread.is_over(leader_term) and self._target() == target:
             self.thread.wait(leader_term, _CHANGE_INTERVAL)
 
-    def _sync(self, server: Address | None, polled_ip: str | None, term: int) -> bool:
+    def _target(self) -> object:
+        """Return a value that changes whenever the slice must."""
+        return self._routing.target()
+
+    def _sync(self, term: int) -> bool:
         """Update the slice, unless a later term has set it. Return False if it needs watching. Raises ApiError."""
-        live = self._slices.get(self._name)
+        target, live = self._target(), self.slices.get(self.name)
         metadata = live.get("metadata")
         if not isinstance(metadata, dict):
-            raise ApiError(0, f"the Kubernetes API returned an invalid EndpointSlice {self._name}")
+            raise ApiError(0, f"the Kubernetes API returned an invalid EndpointSlice {self.name}")
         annotations = metadata.get("annotations") or {}
         if term_of(annotations) > term:
             return True
         recorded = str(annotations.get(SOURCE_ANNOTATION, ""))
-        ip = identified = None
-        if server is not None:
-            identified = self._in_family(server, polled_ip, ipv6=live.get("addressType") == "IPv6")
-            ip = identified or _kept_ip(live, recorded, server)
-        if self._routing.target() != (server, polled_ip):  # the calls above can take seconds
+        wanted = self._endpoints(live, recorded)
+        if self._target() != target:  # the calls above can take seconds
             return False
-        source = f"{server}={ip}" if ip else ""
-        endpoints = [{"addresses": [ip], "conditions": {"ready": True}}] if ip else []
+        source, ports = wanted.source, _ports(wanted.port)
+        endpoints = [{"addresses": [ip], "conditions": {"ready": True}} for ip in wanted.ips]
         present = term_of(annotations), recorded, live.get("endpoints") or [], live.get("ports")
-        if present != (term, source, endpoints, _ports(server)):
+        if present != (term, source, endpoints, ports):
             operations: list[Json] = [
                 *term_patch(metadata, term),
                 {"op": "add", "path": f"/metadata/annotations/{SOURCE_ANNOTATION.replace('/', '~1')}", "value": source},
                 {"op": "add", "path": "/endpoints", "value": endpoints},
-                {"op": "add", "path": "/ports", "value": _ports(server)},
+                {"op": "add", "path": "/ports", "value": ports},
             ]
-            self._slices.patch(self._name, operations, MANAGER)
-            details = {"service": self._name, "where": str(server), "addresses": [ip] if ip else []}
-            logger.info("the source's Service was updated", extra=details)
-        return identified is not None or (ip is None and polled_ip is None)
+            self.slices.patch(self.name, operations, MANAGER)
+            details = {"service": self.name, "where": source.partition("=")[0], "addresses": list(wanted.ips)}
+            logger.info("the Service was updated", extra=details)
+        return wanted.is_settled
 
-    def _in_family(self, server: Address, polled_ip: str | None, *, ipv6: bool) -> str | None:
+    def _endpoints(self, live: Json, recorded: str) -> Endpoints:
+        """Return what the slice `live` should hold. `recorded` is its annotation."""
+        server, polled_ip = self._routing.target()
+        if server is None:
+            return Endpoints((), MYSQL_PORT)
+        identified = self._in_family(live, server, polled_ip)
+        if ip := identified or _kept_ip(live, recorded, server):
+            return Endpoints([ip], server.port, f"{server}={ip}", is_settled=identified is not None)
+        return Endpoints((), server.port, is_settled=polled_ip is None)
+
+    def _in_family(self, live: Json, server: Address, polled_ip: str | None) -> str | None:
         """Return an IP address of the slice's family at which the server is identified, if there is one."""
+        ipv6 = live.get("addressType") == "IPv6"
         if polled_ip is None or (":" in polled_ip) == ipv6:
             return polled_ip
         others = (ip for ip in resolve(server.host) or () if (":" in ip) == ipv6)
@@ -114,7 +134,7 @@ class SourceService:
 def _kept_ip(live: Json, recorded: str, server: Address) -> str | None:
     """Return the slice's IP address, if it is still that of `server`. `recorded` is the slice's annotation."""
     match live.get("endpoints"):
-        case [{"addresses": [str(ip)]}] if live.get("ports") == _ports(server):
+        case [{"addresses": [str(ip)]}] if live.get("ports") == _ports(server.port):
             owner, _, recorded_ip = recorded.partition("=")
             is_recorded = recorded_ip == ip  # nodes of earlier releases change only the endpoints
             if is_recorded and owner != str(server):
@@ -125,5 +145,5 @@ def _kept_ip(live: Json, recorded: str, server: Address) -> str | None:
     return None
 
 
-def _ports(server: Address | None) -> list[Json]:
-    return [{"name": "mysql", "port": MYSQL_PORT if server is None else server.port, "protocol": "TCP"}]
+def _ports(port: int) -> list[Json]:
+    return [{"name": "mysql", "port": port, "protocol": "TCP"}]

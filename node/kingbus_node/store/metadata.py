@@ -143,6 +143,22 @@ class Writable:
     away: str = field(default="", metadata={"sparse": True})
 
 
+class ReadServer(NamedTuple):
+    """A replica as it was identified. If any of this changes, it must qualify for reads again."""
+
+    identity: str
+    boot: int  # Unix seconds
+    ip: str
+
+
+@dataclass(frozen=True, slots=True)
+class ReadRoute:
+    """The replicas that take reads, by address: see `failover.read_decisions`."""
+
+    term: int = 0  # whose leader has confirmed them. A leader of an earlier release lets them go stale
+    servers: Mapping[str, ReadServer] = field(default_factory=dict)
+
+
 @dataclass(frozen=True, slots=True)
 class Promotion:
     """A request to make the server `to` the source in place of `former`."""
@@ -312,6 +328,7 @@ class Metadata(Mapping[str, Json]):
 
     # The managed servers, by address
     protected: Key[Sequence[str]] = Key("protected", ())  # the log has every commit that a client saw succeed on them
+    read_route: Key[ReadRoute] = Key("read_route", ReadRoute())
     released_term: Key[int] = Key("released_term", 0)  # whose leader last released the source: see `failover.release`
     starts_fenced: Key[Sequence[str]] = Key("begin_closed", ())  # as seen before their access mode was changed
     # MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions.

@@ -52,12 +52,13 @@ def running(
 
 
 class SourceProxy:
-    """A `cluster/haproxy.cfg` on free ports, with HAProxy's runtime API. Applications connect to `port`."""
+    """A `cluster/haproxy.cfg` on free ports, with HAProxy's runtime API. Applications use `port` and `read_port`."""
 
     def __init__(self, text: str, directory: Path) -> None:
-        self._reserved = ReservedPort(), ReservedPort(), ReservedPort()
-        self.port, checks, self._api = (port.number for port in self._reserved)
+        self._reserved = [ReservedPort() for _ in range(4)]
+        self.port, self.read_port, checks, self._api = (port.number for port in self._reserved)
         text = text.replace("bind 127.0.0.1:3306", f"bind 127.0.0.1:{self.port}")
+        text = re.sub(r"bind 127.0.0.1:3308\b", f"bind 127.0.0.1:{self.read_port}", text)
         text = re.sub(r"\b8079\b", str(checks), text)
         self.file = directory / "haproxy.cfg"
         self.file.write_text(f"global\n  maxconn 500\n  stats socket 127.0.0.1:{self._api} level admin\n{text}")

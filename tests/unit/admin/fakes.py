@@ -15,6 +15,7 @@ from kingbus_node.api.replicas import Replica, Serving
 from kingbus_node.api.source import Source, SourceDetails, SourceSettings
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.members import MemberKind
+from kingbus_node.failover.state import Routes
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Json
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -75,9 +76,11 @@ class FakeNode:
     primary: str = "db1:3306"
     index: int = 42
     blocked: bool = False
+    readers: tuple[str, ...] | None = ()
+    reads_from_source: bool = True
 
-    def find_primary(self, servers):
-        return None if self.stale else (self.primary if self.primary in servers else None, self.index)
+    def routes(self):
+        return None if self.stale else Routes(self.index, self.primary, self.readers, self.reads_from_source)
 
     def is_primary(self, server: str) -> bool:
         return server == self.primary

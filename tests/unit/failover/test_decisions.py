@@ -35,6 +35,7 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.markers import Mark
+from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import (
     ReplicaAction,
     SourceAction,
@@ -51,7 +52,7 @@ from kingbus_node.store.metadata import KnownSource, Metadata, Writable
 from kingbus_node.util.errors import CommandRejected
 
 DOWN = LastPoll(source_status(), "connection refused", age=100)
-BEHIND = LastPoll(replica_status(3), earlier_gtids=gtids(8))
+BEHIND = LastPoll(replica_status(3), lag=AppliedLag(11))
 THIRD = replica_status(identity=ServerIdentity(3, UUID3))
 WAS_SOURCE = Metadata.known_sources.to({"2": KnownSource(f"uuid:{UUID2}", str(DB2))})
 ERRANT = ServerGtids(GtidSet.parse(f"{UUID1}:1-10,{UUID2}:1"))

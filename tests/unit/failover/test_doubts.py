@@ -31,6 +31,7 @@ from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filte
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import decide_replica, decide_source, requested_target
 from kingbus_node.failover.doubts import DoubtRecorder
 from kingbus_node.failover.drain import drain_target
@@ -151,7 +152,7 @@ def test_only_accept_loss_promotes_a_doubted_candidate_and_only_as_a_last_resort
 
 def test_every_choice_prefers_the_oldest_series_unless_it_is_behind():
     older = replica_status(9, dialect=Dialect.of("8.0.40"), identity=ServerIdentity(3, UUID3))
-    for poll, expected in ((LastPoll(older), DB3), (LastPoll(older, earlier_gtids=gtids(10)), DB2)):
+    for poll, expected in ((LastPoll(older), DB3), (LastPoll(older, lag=AppliedLag(11)), DB2)):
         seen = observation({DB1: DEAD, DB2: replica_status(), DB3: poll}, metadata=KNOWN, **FAILING)
         assert {automatic_target(seen), requested_target(seen, None), drain_target(seen)} == {expected}
 

@@ -23,6 +23,7 @@ from unit.failover.observations import (
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.base import ServerDrained
 from kingbus_node.failover import drain
+from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import SourceDecision, decide_replica, decide_source
 from kingbus_node.failover.drain import Drainer, drain_target
 from kingbus_node.failover.monitor import LastPoll
@@ -51,7 +52,7 @@ def test_target_is_the_candidate_that_has_applied_most():
     ("polls", "metadata"),
     [
         ({DB2: replica_status(is_drained=True)}, {}),
-        ({DB2: LastPoll(replica_status(3), earlier_gtids=gtids(8))}, {}),
+        ({DB2: LastPoll(replica_status(3), lag=AppliedLag(11))}, {}),
         ({DB1: replace(DRAINED, binlog_filters=("filters",))}, {}),
         ({DB1: LastPoll(source_status(8, is_drained=True), log_gtids=gtids(10))}, {}),
         ({}, Metadata.settings.to(StoredSettings(stopped=True))),

@@ -66,12 +66,11 @@ def test_poll_is_compared_with_the_log_from_before_it_began(monkeypatch):
         return source_status(committed)
 
     server.poll = poll
-    monkeypatch.setattr(monitor, "MAX_LAG", 0.01)
     with start_polling(monkeypatch, server, state) as servers:
-        wait_until(lambda: servers.polls[DB2].earlier_gtids, 60, "polls for longer than the lag limit")
+        wait_until(lambda: servers.polls[DB2].status, 60, "a poll")
         found = servers.polls[DB2]
     assert (found.log_gtids, found.lost_gtids) == (found.status.gtids.executed, "")
-    assert found.earlier_gtids.count < found.log_gtids.count
+    assert found.lag.at_most == 0
 
 
 def test_poll_that_cannot_be_compared_with_the_log_is_dropped_and_is_no_failure(monkeypatch):

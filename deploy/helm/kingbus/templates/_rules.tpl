@@ -1,7 +1,7 @@
 {{/*
 The operator's permissions in the namespaces that it manages. It has neither `escalate` nor `bind`, so it can grant only
-permissions that it holds. These rules therefore include those of the pods' Role: get and patch on one Service and one
-EndpointSlice.
+permissions that it holds. These rules therefore include those of the pods' Role: get and patch on one Service and two
+EndpointSlices.
 Server-side apply needs `create` and `patch`. Objects without `delete` here are garbage-collected with their cluster.
 */}}
 {{- define "kingbus.rules" -}}
@@ -50,10 +50,10 @@ Server-side apply needs `create` and `patch`. Objects without `delete` here are 
 - apiGroups: [batch]
   resources: [cronjobs]
   verbs: [get, create, patch, delete]
-# A backup job that cannot start is deleted, because it would block all later ones.
+# create: for source.failover.autoFill. delete: a backup job that cannot start would block all later ones.
 - apiGroups: [batch]
   resources: [jobs]
-  verbs: [get, delete]
+  verbs: [get, create, delete]
 # Created and deleted according to the spec, if the Prometheus operator or cert-manager is installed.
 - apiGroups: [monitoring.coreos.com]
   resources: [podmonitors, prometheusrules]

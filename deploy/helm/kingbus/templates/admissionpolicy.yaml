@@ -107,20 +107,27 @@ spec:
       expression: >-
         oldObject != null && variables.backups != ''
         && object.spec.?archive.?backups.?toolImage != oldObject.spec.?archive.?backups.?toolImage
+    - name: fill
+      expression: object.spec.source.?failover.?autoFill.?credentialsSecretRef.?name.orValue('')
+    # The programs of its tool image run beside the admin token.
+    - name: otherFill
+      expression: >-
+        oldObject != null && variables.fill != ''
+        && object.spec.source.?failover.?autoFill != oldObject.spec.source.?failover.?autoFill
     - name: issued
       expression: "object.spec.?access.?tls.?issuerRef.hasValue() ? object.metadata.name + '-certificate' : ''"
     - name: nodeKey
       expression: "variables.another ? object.metadata.name + '-tls' : ''"
     - name: adminToken
-      expression: "variables.another || variables.others ? object.metadata.name + '-admin' : ''"
+      expression: "variables.another || variables.others || variables.otherFill ? object.metadata.name + '-admin' : ''"
     - name: pods
       expression: >-
         [{{ $pods }}].filter(key,
         oldObject == null ? key in object.spec
-        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools) && key in object.spec))
+        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools || variables.otherFill) && key in object.spec))
   # One validation per Secret: the cost limit of an expression allows only two permission checks.
   validations:
-    {{- range list "credentials" "sourceTls" "sourceAdmin" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "backups" "issued" "nodeKey" "adminToken" }}
+    {{- range list "credentials" "sourceTls" "sourceAdmin" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "backups" "fill" "issued" "nodeKey" "adminToken" }}
     - expression: >-
         variables.{{ . }} == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.{{ . }}).check('get').allowed()

@@ -1,4 +1,4 @@
-"""``cluster/haproxy.cfg``, which routes applications to the source. docs/reference/haproxy.md gives its rules.
+"""``cluster/haproxy.cfg``, which routes applications to the servers. docs/reference/haproxy.md gives its rules.
 
 HAProxy polls each node by itself, so that a silent one delays nothing, and keeps the newest answer in a variable. Only
 that variable routes: the states of HAProxy's servers would not do, because they all start as UP.
@@ -15,7 +15,7 @@ from kingbus_node.util.addresses import Address
 
 _TEMPLATE: Final = """\
 @FORMAT@#
-# This file routes applications to the current source of a Kingbus cluster. It needs HAProxy 2.6 or newer.
+# This file routes applications to the source and the replicas of a Kingbus cluster. It needs HAProxy 2.6 or newer.
 # Kingbus updates the `server` lines and `servers=`, and keeps your other edits.
 #
 # HAProxy asks each Kingbus node five times a second which server is the source, and keeps these variables:
@@ -25,6 +25,9 @@ _TEMPLATE: Final = """\
 #   proc.started  when the first node responded, in milliseconds
 #   proc.tried    since when connections to the source have not succeeded, in milliseconds
 #   proc.manual   the server that an administrator has named; see "Route by hand" in the Kingbus manual
+#   proc.readers  the replicas that take reads
+#   proc.checked  when that list was last confirmed, with every other server marked as DOWN, in seconds
+#   proc.fallback "none" if reads must not go to the source
 global
 @DROP_ROOT@  set-var proc.heard int(0)
 
@@ -63,8 +66,29 @@ backend source
   # With weight 0, no other server is a fallback.
   default-server weight 0 on-marked-down shutdown-sessions
 @SERVERS@
+# Applications that only read connect here. Each cluster on this host needs a port of its own.
+frontend readers
+  bind 127.0.0.1:3308
+  tcp-request inspect-delay 1s
+  tcp-request content accept if { date(0,ms),sub(proc.started) gt 500 } || { var(proc.manual) -m found } || WAIT_END
+  use_backend read-replicas if { date,sub(proc.checked) le 10 } { nbsrv(read-replicas) gt 0 }
+  use_backend source unless { var(proc.fallback) -m str none }
+
+# The database servers again. The checks mark those that are not in proc.readers as DOWN.
+backend read-replicas
+@MISSING_HOSTS@\
+  balance leastconn
+  timeout connect 2s
+  retries 2
+  option redispatch 1
+  option httpchk
+  http-check send uri /read hdr name %[srv_name]
+  default-server check addr 127.0.0.1 port 8079 inter 200ms fall 1 on-marked-down shutdown-sessions
+  # A server that refuses a connection may come back empty. Keep it DOWN for 3 s, until the leader has noticed too.
+  default-server observe layer4 error-limit 1 on-error mark-down rise 15
+@SERVERS@
 # The nodes' admin APIs. HAProxy sends its health checks through this local port, so that it can store their answers.
-# If the port is taken, change it in all three places.
+# If the port is taken, change it in all four places.
 listen nodes
 @MISSING_HOSTS@\
   bind 127.0.0.1:8079 thread 1
@@ -72,9 +96,15 @@ listen nodes
   timeout server 3s
   # A person's choice counts only while no node with a quorum answers.
   http-request set-var(proc.source) var(proc.manual) if { date,sub(proc.heard) ge 3 }
-  # The checks of the backend above end the sessions of every other server.
+  # The checks of the backend `source` end the sessions of every other server.
   http-request return status 503 if { path /keep } { req.hdr(name),strcmp(proc.source) -m bool }
   http-request return status 200 if { path /keep }
+  # Those of `read-replicas` look their server up in the list. As a header, its names are compared one by one.
+  http-request set-var(txn.name) req.hdr(name)
+  http-request set-header readers %[var(proc.readers)] if { path /read }
+  acl reader req.hdr(readers),strcmp(txn.name) eq 0
+  http-request return status 503 if { path /read } { var(proc.readers) -m found } !reader
+  http-request return status 200 if { path /read }
   # Ask every node, and remember the answer with the highest log index. A node without a quorum sends no index.
   http-request set-uri /route?servers=@LIST@
   acl knows res.hdr(kingbus-index) -m found
@@ -88,6 +118,11 @@ listen nodes
   http-response set-var(proc.heard) date
   http-response unset-var(proc.manual)
   http-response unset-var(proc.tried)
+  # A missing header leaves its variable as it is.
+  http-response set-var(proc.fallback) res.hdr(kingbus-read-fallback)
+  http-response set-var(proc.readers) res.fhdr(kingbus-readers)
+  http-response set-var(txn.readers) res.hdr_val(kingbus-reader-count)
+  http-response set-var(proc.checked) date if { nbsrv(read-replicas),sub(txn.readers) le 0 }
   # Pass each check on to the node that it names, even if that node is marked as DOWN.
   use-server %[req.hdr(name)] if TRUE
   force-persist if TRUE
@@ -162,7 +197,11 @@ def write_configuration(files: ClusterFiles) -> str | None:
 def update(text: str, servers: Sequence[Address], nodes: Sequence[Address]) -> str | None:
     """Return an edited configuration, repaired and with these servers and nodes, or None if it lacks a list."""
     lines = (text if text.endswith("\n") else text + "\n").splitlines(keepends=True)
-    for section, addresses in (("source", servers), ("nodes", nodes)):
+    sections = {"source": servers, "nodes": nodes}
+    # An older file does not get the port for reads, which may be in use on the hosts that run it.
+    if "proc.readers" in text and _section(lines, "read-replicas"):
+        sections["read-replicas"] = servers
+    for section, addresses in sections.items():
         if not (found := _server_lines(lines, section)):
             return None
         wanted = {_name(address): _line(address) for address in addresses}

@@ -1,0 +1,110 @@
+"""Pure functions that decide from one `Observation` which replicas take reads.
+
+A replica joins the route only on proof that it is good, and leaves it only on proof that it is not. So neither an
+election, nor one failed poll, nor the loss of its node removes it, and a lag near the limit does not make it flap.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.dbserver.managed.upstream import Receiver
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.observation import Observation, may_change
+from kingbus_node.failover.protection import UNFINISHED, is_repointing, why_marked, why_not_replica
+from kingbus_node.source.metadata import source_identity
+from kingbus_node.store.metadata import ReadServer
+from kingbus_node.util.addresses import Address
+
+_SILENT_AFTER: Final = 5.0
+"""Seconds after its last good poll at which a server whose next poll hangs leaves the route."""
+
+
+def decide_readers(seen: Observation) -> dict[str, ReadServer] | None:
+    """Return the replicas that should take reads, or None while a new leader awaits its first poll of one that does."""
+    readers = {}
+    for endpoint, poll in seen.polls.items():
+        if poll.status is None:
+            if str(endpoint) in seen.metadata.read_route.servers and not _is_lost(poll):
+                return None
+        elif not why_no_reads(seen, endpoint):
+            readers[str(endpoint)] = _identify(poll, poll.status)
+    return readers
+
+
+def why_no_reads(seen: Observation, endpoint: Address) -> str | None:
+    """Return why a server should not be among the replicas that take reads, as a phrase after its address, or None."""
+    poll, promotion = seen.poll(endpoint), seen.metadata.promotion
+    if _is_lost(poll):
+        return "cannot be polled"
+    if (status := poll.status) is None:
+        return "has not been polled yet"
+    if status.is_drained:
+        return "is drained"
+    is_routed = seen.metadata.read_route.servers.get(str(endpoint)) == _identify(poll, status)
+    if is_routed and promotion is not None and promotion.to == str(endpoint) and not status.access.is_fenced:
+        return _why_behind(seen, poll)  # the promotion stops its replication, and no source could take its reads
+    if endpoint == seen.source:
+        return "is the source"
+    return (
+        _why_untrusted(seen, endpoint, status)
+        or _why_not_replicating(seen, endpoint, status)
+        or _why_behind(seen, poll)
+        or (None if is_routed else _why_unproven(seen, endpoint, status))
+    )
+
+
+def _identify(poll: LastPoll, status: PolledServer) -> ReadServer:
+    return ReadServer(status.identity.key, status.boot, poll.ip or "")
+
+
+def _is_lost(poll: LastPoll) -> bool:
+    return poll.failures > 1 or poll.age > _SILENT_AFTER
+
+
+def _why_untrusted(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:
+    """Return why a server's data may differ from what the source had at the same GTIDs."""
+    if status.unfinished or status.is_held:
+        return UNFINISHED
+    if status.dialect.flavor is not seen.state.flavor or seen.metadata.by_position:
+        return "cannot be compared with the log by GTIDs"
+    if status.identity.key == source_identity(seen.state) or str(endpoint) in seen.metadata.skipped:
+        return "has run with the source's server_uuid or server_id"
+    if seen.errant_gtids(status):
+        return "has errant transactions"
+    return why_marked(endpoint, status) or seen.why_filtered(endpoint, status) or seen.why_doubted(endpoint, status)
+
+
+def _why_not_replicating(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:
+    if (upstream := status.upstream) is None:
+        return "is not a replica"
+    if upstream.lasting_problem:
+        return f"does not replicate normally: {upstream.lasting_problem}"
+    # Kingbus stops a replica for a moment to move it to another node.
+    if not (is_repointing(endpoint, seen.state) or seen.poll(endpoint).outdated):
+        if upstream.receiver in (Receiver.STOPPED, Receiver.REFUSED):
+            return "has stopped replicating"
+        if not seen.points_here(endpoint, upstream):
+            return "does not replicate from this cluster"
+    if status.access.is_fenced:
+        return "is fenced"
+    return None if status.access.is_read_only else "is writable"
+
+
+def _why_behind(seen: Observation, poll: LastPoll) -> str | None:
+    limit = seen.config.source.failover.max_read_lag
+    return f"is more than {limit:g} s behind" if poll.lag.at_least > limit else None
+
+
+def _why_unproven(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:
+    """Return why a replica may not join the route, although it could stay there."""
+    poll, limit = seen.poll(endpoint), seen.config.source.failover.max_read_lag / 2
+    if poll.failed or poll.outdated:
+        return "awaits its next poll"
+    is_connected = status.upstream is not None and status.upstream.receiver is Receiver.CONNECTED
+    if not (is_connected and may_change(seen.config, seen.state, endpoint, status)):
+        return "is not connected to this cluster"
+    if poll.lag.at_most > limit:
+        return f"has not caught up to within {limit:g} s"
+    return why_not_replica(endpoint, status, seen.state)

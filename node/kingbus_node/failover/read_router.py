@@ -1,0 +1,58 @@
+"""Keeps `Metadata.read_route` up to date. It has its own thread, because a promotion or a hung server delays rounds."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.config.loader import ConfigError
+from kingbus_node.failover.read_decisions import decide_readers, why_no_reads
+from kingbus_node.failover.topology import Topology
+from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.store.metadata import Metadata, ReadRoute
+
+logger = logging.getLogger(__name__)
+
+_INTERVAL: Final = 0.5
+
+
+@contextlib.contextmanager
+def routing_reads(topology: Topology, leader_term: LeaderTerm) -> Iterator[None]:
+    """Update the route for the duration of the block, in which the servers must be polled."""
+    stopped = threading.Event()
+
+    def run() -> None:
+        while not stopped.wait(_INTERVAL):
+            try:
+                _update_route(topology, leader_term)
+            except (ConsensusError, ConfigError) as error:
+                logger.debug("cannot update the route for reads now: %s", error)
+            except Exception:
+                logger.exception("unexpected error while routing reads")
+
+    thread = threading.Thread(target=run, name="read-router", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()
+
+
+def _update_route(topology: Topology, leader_term: LeaderTerm) -> None:
+    seen = topology.observe()
+    if not seen.is_managed or (readers := decide_readers(seen)) is None:
+        return
+    old, new = seen.metadata.read_route, ReadRoute(leader_term.term, readers) if readers else ReadRoute()
+    if new == old:
+        return
+    topology.record(leader_term, Metadata.read_route.to(new))
+    for endpoint in seen.polls:
+        if str(endpoint) in readers.keys() - old.servers.keys():
+            logger.info("reads are routed to %s", endpoint)
+        elif str(endpoint) in old.servers.keys() - readers.keys():
+            logger.info("%s leaves the replicas that take reads: it %s", endpoint, why_no_reads(seen, endpoint))
