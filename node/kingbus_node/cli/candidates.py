@@ -43,6 +43,7 @@ def candidates() -> None:
     "data, and asks.",
 )
 @click.option("--yes", is_flag=True, help="Replace its data without asking.")
+@click.option("--reads-only", is_flag=True, help="List it as a read replica, which takes reads and is never promoted.")
 @discard_unlogged_option
 @failover_option
 @rejoin_option
@@ -71,6 +72,7 @@ def add_candidate(
     form: Format,
     *,
     replace: bool,
+    reads_only: bool,
 ) -> None:
     """Make an empty server or a replica a candidate, and wait until it can be promoted.
 
@@ -83,7 +85,7 @@ def add_candidate(
     with needs_node_extra():
         from kingbus_node.jobs.changes.candidates import add
     request = add.AddCandidateRequest(
-        server, fill, mode, rejoin, replicas, ignored_replicas, user, password_file, node_ca, replace
+        server, fill, mode, rejoin, replicas, ignored_replicas, user, password_file, node_ca, replace, reads_only
     )
     with job.running(server) as context:
         result = add.add_candidate(context, request)
@@ -106,6 +108,8 @@ def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[
     if result.is_ready:
         protected = f", and {result.protected_source} is protected" if result.protected_source else ""
         yield f"{server} can be promoted{protected}."
+    if result.takes_reads:
+        yield f"{server} takes reads, and is never promoted."
     yield from result.work_left
 
 

@@ -354,6 +354,8 @@ class FailoverController:
             yield from (self._clear_metadata, self._reconciler.record_polls, self._reconciler.record_protection)
             return
         yield from (self.doubts.record_signs, self._reconciler.record_polls)
+        if self.topology.metadata.awaits_source and self.topology.metadata.promotion is None:
+            return  # a server may be replaying the archive, and would be taken for a replica of this cluster
         if self.topology.metadata.promotion is None:
             yield from (self._drainer.rejoin_returned, self._drainer.reconcile)
         if self.topology.metadata.promotion is not None:

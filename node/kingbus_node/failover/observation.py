@@ -335,7 +335,7 @@ class Observation:
 
 def may_change(config: Config, state: LogState, endpoint: Address, status: PolledServer) -> bool:
     """Return whether Kingbus may change a server. One that is listed by mistake may belong to another topology."""
-    if config.source.failover.mode == "off":
+    if config.source.failover.mode == "off" or state.metadata.awaits_source:
         return False
     if endpoint == first_endpoint(config, state.metadata):
         return not is_foreign(state, status)

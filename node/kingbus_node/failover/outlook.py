@@ -58,6 +58,9 @@ class Outlook:
 
 def protection(seen: Observation, errors: Sequence[str]) -> Protection:
     """Return whether a source that is polled is protected. `errors`: those of the last round of reconciling."""
+    if seen.metadata.awaits_source:
+        text = "there is no source until `kingbus source start` or a switch names one: see `kingbus status`"
+        return Protection("unprotected", [text])
     if not seen.polls:
         return Protection("unprotected", [Reason.NOT_POLLED_YET])
     reasons = [
@@ -234,7 +237,7 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
     if promotion is not None and not (is_failing and promotion.to == str(source)):  # a new source may fail, too
         how = " automatically" if promotion.automatic else ""
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
-    if failover.mode != "automatic":
+    if failover.mode != "automatic" or seen.metadata.awaits_source:
         return None
     why, advice = (refusal, "") if refusal else _describe_obstacle(seen)
     if why:

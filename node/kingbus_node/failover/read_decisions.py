@@ -36,6 +36,8 @@ def decide_readers(seen: Observation) -> dict[str, ReadServer] | None:
 def why_no_reads(seen: Observation, endpoint: Address) -> str | None:
     """Return why a server should not be among the replicas that take reads, as a phrase after its address, or None."""
     poll, promotion = seen.poll(endpoint), seen.metadata.promotion
+    if seen.metadata.awaits_source:
+        return "is not used until the cluster has a source"
     if _is_lost(poll):
         return "cannot be polled"
     if (status := poll.status) is None:

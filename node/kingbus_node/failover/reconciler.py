@@ -150,7 +150,8 @@ class TopologyReconciler:
             self._topology.record(
                 leader_term, lambda old: Metadata.skipped.to([*dict.fromkeys([*old.skipped, *skipping])])
             )
-        self._topology.record_upstreams(leader_term, seen.working_upstreams())
+        if not seen.metadata.awaits_source:  # a restore's channel has this cluster's server_uuid
+            self._topology.record_upstreams(leader_term, seen.working_upstreams())
 
     def _record_start(self, leader_term: LeaderTerm, seen: Observation, status: PolledServer) -> None:
         if changes := seen.metadata.difference(start_changes(seen.source, status, seen.metadata)):

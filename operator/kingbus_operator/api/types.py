@@ -354,6 +354,11 @@ class Failover(Model):
             "source.failover.stalledAfter must be at least 5s",
             "stalledAfter",
         ),
+        Rule(
+            "!has(self.maxReadLag) || self.maxReadLag.matches('[1-9]')",
+            "source.failover.maxReadLag must be at least 1s",
+            "maxReadLag",
+        ),
     )
 
     mode: FailoverMode = Field(
@@ -367,10 +372,26 @@ class Failover(Model):
         description="Servers that can be promoted to source. They replicate from this cluster. Changes restart only "
         "pods of an earlier release.",
     )
+    read_replicas: list[Endpoint] | None = Field(
+        default=None,
+        max_length=15,
+        description="Servers that are managed like candidates and take reads, but are never promoted. Images of "
+        "earlier releases do not accept it.",
+    )
+    max_read_lag: Duration | None = Field(
+        default=None,
+        description="How far a replica may be behind the log before it leaves the Service <name>-read. Default: 10s. "
+        "Images of earlier releases do not accept it.",
+    )
+    read_from_source: bool | None = Field(
+        default=None,
+        description="Whether the Service <name>-read leads to the source while no replica takes reads. Default: true. "
+        "Images of earlier releases do not accept it.",
+    )
     revision: int | None = Field(
         default=None,
         ge=1,
-        description="Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates can "
+        description="Raised by `kubectl kingbus candidates`. While it is set, the lists of servers can "
         "change only together with a higher number, so that an outdated manifest is refused.",
     )
     after: Duration = Field(
@@ -416,7 +437,9 @@ class Source(Model):
         Rule(
             "!has(oldSelf.failover.revision) || "
             "(has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || "
-            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)",
+            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates && "
+            "(has(self.failover.readReplicas) ? has(oldSelf.failover.readReplicas) && "
+            "self.failover.readReplicas == oldSelf.failover.readReplicas : !has(oldSelf.failover.readReplicas)))",
             "this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and "
             "source.publicKeys from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision",
             "failover",
@@ -559,7 +582,7 @@ class Source(Model):
     @property
     def servers(self) -> list[Endpoint]:
         """Return all listed servers."""
-        return [*self.endpoints, *self.failover.candidates]
+        return [*self.endpoints, *self.failover.candidates, *(self.failover.read_replicas or ())]
 
     @property
     def is_routed(self) -> bool:

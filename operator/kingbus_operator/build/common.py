@@ -88,10 +88,18 @@ class Inputs:
     listen_host: str = ANY_ADDRESS
     operator_namespace: str = OPERATOR_NAMESPACE
     cluster_id: str = ""  # id of the pods' cluster; empty before bootstrap
+    read_name_taken: bool = False  # whether another application has a Service or EndpointSlice ``<name>-read``
 
     @property
     def names(self) -> Names:
         return Names(self.cluster.name, self.cluster.namespace)
+
+    @property
+    def routed_services(self) -> list[str]:
+        """The names of the Services that lead to database servers, and whose EndpointSlices the leader fills in."""
+        if not self.cluster.spec.source.is_routed:
+            return []
+        return [self.names.source] if self.read_name_taken else [self.names.source, self.names.read]
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +120,11 @@ class Names:
     def source(self) -> str:
         """The Service, and its EndpointSlice, by which applications reach the source."""
         return f"{self.cluster}-source"
+
+    @property
+    def read(self) -> str:
+        """The Service, and its EndpointSlice, by which applications reach the replicas that take reads."""
+        return f"{self.cluster}-read"
 
     @property
     def config(self) -> str:

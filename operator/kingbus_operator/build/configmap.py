@@ -206,8 +206,13 @@ def _source(inputs: Inputs) -> Json:
             "candidates": [address(endpoint) for endpoint in source.failover.candidates],
             "after": source.failover.after,
         }
-        if source.failover.stalled_after is not None:  # older nodes reject the key
-            failover["stalled_after"] = source.failover.stalled_after
+        optional: Json = {  # older nodes reject these keys
+            "stalled_after": source.failover.stalled_after,
+            "read_replicas": [address(endpoint) for endpoint in source.failover.read_replicas or ()] or None,
+            "max_read_lag": source.failover.max_read_lag,
+            "read_from_source": source.failover.read_from_source,
+        }
+        failover |= {key: value for key, value in optional.items() if value is not None}
         if source.failover.rejoin is not Rejoin.MANUAL:  # older nodes reject the key
             failover["rejoin"] = source.failover.rejoin.lower()
         has_admin = source.failover.admin_secret_ref is not None

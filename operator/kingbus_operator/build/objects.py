@@ -11,7 +11,7 @@ from kingbus_operator.build.networkpolicy import network_policy
 from kingbus_operator.build.pdb import pod_disruption_budget
 from kingbus_operator.build.rbac import role, role_binding, service_account
 from kingbus_operator.build.secrets import admin_secret, ca_secret, tls_secret
-from kingbus_operator.build.services import leader_service, nodes_service, replicas_service, source_service
+from kingbus_operator.build.services import leader_service, nodes_service, replicas_service, routed_services
 from kingbus_operator.build.statefulset import statefulset
 
 
@@ -27,7 +27,7 @@ def objects(inputs: Inputs) -> list[Json]:
         nodes_service(inputs),
         leader_service(inputs),
         replicas_service(inputs),
-        *source_service(inputs),
+        *routed_services(inputs),
         *network_policy(inputs),
         pod_disruption_budget(inputs),
     ]

@@ -1,4 +1,4 @@
-"""The pods' API permissions: get and patch their leader Service and source EndpointSlice, and get their namespace."""
+"""The pods' API permissions: get and patch their leader Service and EndpointSlices, and get their namespace."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ def role(inputs: Inputs) -> Json:
         "verbs": ["get", "patch"],
     }
     rules = [rule]
-    if inputs.cluster.spec.source.is_routed:
-        names = [inputs.names.source]
+    if names := inputs.routed_services:
         slice_rule: Json = {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "resourceNames": names}
         rules.append(slice_rule | {"verbs": ["get", "patch"]})
         # OpenShift's RestrictedEndpointsAdmission asks for this before it lets a pod's address into a slice. It asks

@@ -1,4 +1,4 @@
-"""The Services: for the leader, for all ready pods, for the source, and the headless one for the pods' DNS names."""
+"""The Services: for the leader, all ready pods, the source and reads, and the headless one for the pods' DNS names."""
 
 from __future__ import annotations
 
@@ -38,11 +38,12 @@ def replicas_service(inputs: Inputs) -> Json:
     return _service(inputs, inputs.names.replicas, template, {"selector": own})
 
 
-def source_service(inputs: Inputs) -> list[Json]:
-    """Build the Service and EndpointSlice ``<name>-source``. The leader fills in the current source's address."""
-    if not inputs.cluster.spec.source.is_routed:
-        return []
-    name = inputs.names.source
+def routed_services(inputs: Inputs) -> list[Json]:
+    """Build the Services and EndpointSlices ``<name>-source`` and ``<name>-read``. The leader fills in addresses."""
+    return [built for name in inputs.routed_services for built in _routed_service(inputs, name)]
+
+
+def _routed_service(inputs: Inputs, name: str) -> list[Json]:
     port: Json = {"name": "mysql", "port": MYSQL_PORT, "protocol": "TCP"}
     service = manifest(inputs, "v1", "Service", name, spec={"type": "ClusterIP", "ports": [port]})
     family = "IPv6" if inputs.listen_host.startswith("[") else "IPv4"

@@ -149,6 +149,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     reloading = reloading_pods(observed, statefulset)
     actions += reload_actions(reloading, statefulset, configmap, desired.now)
     problems += reload_problems(reloading)
+    problems += _read_name_problems(inputs)
     actions += _update_source(desired, observed, view, inputs, statefulset)
     fill = _fill(desired, observed, view, inputs)
     if fill is not None and fill.start is not None:
@@ -235,7 +236,23 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         listen_host=desired.listen_host,
         operator_namespace=desired.operator_namespace,
         cluster_id=own_cluster(observed),
+        read_name_taken=_is_read_name_taken(desired, observed),
     )
+
+
+def _is_read_name_taken(desired: Desired, observed: Observed) -> bool:
+    """Return whether ``<name>-read`` has another owner. Earlier releases allowed that, so it blocks nothing else."""
+    name = Names(desired.cluster.name, desired.cluster.namespace).read
+    return not all(may_write(desired, observed.objects.get((kind, name))) for kind in ("Service", "EndpointSlice"))
+
+
+def _read_name_problems(inputs: Inputs) -> Iterator[Problem]:
+    """Report a taken name only if the spec has a setting for reads, which shows that the Service is wanted."""
+    failover = inputs.cluster.spec.source.failover
+    is_wanted = failover.read_replicas or failover.max_read_lag or failover.read_from_source is not None
+    if inputs.read_name_taken and is_wanted:
+        text = f"the Service or EndpointSlice {inputs.names.read} belongs to another application"
+        yield Problem("NameTaken", f"{text}, so this cluster has no address for reads: delete it if it is not needed")
 
 
 def _secret_has_key(found: bool | None, mark: str, live: Json | None) -> bool:
@@ -441,7 +458,7 @@ def _update_source(
         yield SetSource(changes)
     source = desired.cluster.spec.source
     wanted, present = tuple(map(address, source.endpoints)), view.node.source.configured
-    if source.is_routed and set(present) <= {*wanted, *map(address, source.failover.candidates)}:
+    if source.is_routed and set(present) <= {*wanted, *map(address, source.servers)}:
         return  # with failover, the cluster decides which of them is the source
     # A leader trusts some servers only once its own file names them, which takes seconds if it reloads the file.
     if present != wanted and not (source.trusts_by_address and leader in reloading_pods(observed, statefulset)):

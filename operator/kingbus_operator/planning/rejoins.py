@@ -23,7 +23,7 @@ _OUTCOMES: Final = {
 
 def rejoin_status(source: Source, leader: NodeView | None, current: Json) -> Json:
     """Return ``rejoins`` and ``savedErrant``, or None for an empty one. Values stay while no leader reports them."""
-    servers = {*map(address, (*source.endpoints, *source.failover.candidates))}
+    servers = {*map(address, source.servers)}
     rejoins = {str(item["server"]): item for item in dig_list(current, "rejoins")}
     saved = dig_list(current, "savedErrant")
     if leader is not None:

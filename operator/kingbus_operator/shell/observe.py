@@ -158,7 +158,7 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
     yield "ConfigMap", names.config
     yield "CronJob", names.backup
     if cluster.spec.source.is_routed:
-        yield from (("Service", names.source), ("EndpointSlice", names.source))
+        yield from ((kind, name) for name in (names.source, names.read) for kind in ("Service", "EndpointSlice"))
     optional = {"PodMonitor": names.cluster, "PrometheusRule": names.cluster, "Certificate": f"{names.cluster}-access"}
     yield from ((kind, name) for kind, name in optional.items() if kind in kinds)
 

@@ -1,4 +1,4 @@
-"""Finds the Services through which the spec names the source and its failover candidates."""
+"""Finds the Services through which the spec names the source and the other managed servers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def source_services(api: Api, cluster: Cluster, domain: str) -> list[Sourc
     source = cluster.spec.source
     if not source.has_failover:
         return []
-    hosts = dict.fromkeys(server.host for server in (*source.endpoints, *source.failover.candidates))
+    hosts = dict.fromkeys(server.host for server in source.servers)
     found = await asyncio.gather(*(_find(api, host, host, cluster.namespace, domain) for host in hosts))
     return [service for service in found if service is not None]
 

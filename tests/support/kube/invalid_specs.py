@@ -41,6 +41,7 @@ INVALID_CREATES: list[tuple[str, object, str]] = [
         },
         "queryAs must not use the Secret of the replication account or of the failover admin account",
     ),
+    ("spec.source.failover", {"maxReadLag": "0s"}, "maxReadLag must be at least 1s"),
     ("spec.source.failover", {"stalledAfter": "0m4s"}, "stalledAfter must be at least 5s"),
     ("spec.replicas", 2, "replicas must be 1, 3, 5 or 7"),
     ("spec.replicas", 9, "replicas must be 1, 3, 5 or 7"),

@@ -68,6 +68,7 @@ STORED: list[tuple[str, str, Json]] = [
         "rejoins",
         {A: {"state": "failed", "promotion": 1, "time": 9, "reason": "r", "advice": "", "failures": 2}},
     ),
+    ("read_route", "read_route", {"term": 7, "servers": {B: ["uuid:b", 1000, "192.0.2.2"]}}),
     ("released_term", "released_term", 7),
     ("cut_off_nodes", "cut_off_nodes", ["n1:7401"]),
     ("probation", "probation", [1, 60]),

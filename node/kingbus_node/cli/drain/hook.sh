@@ -91,11 +91,13 @@ if sql "SET GLOBAL $variable = IF(LEFT($own, 22) = $mark, $own, CONCAT($mark, $o
     if [ -z "$(sql "$waiting" "$@")" ]; then  # Kingbus fences a replica once it has routed the reads elsewhere
         waiting="SHOW GLOBAL VARIABLES WHERE Variable_name = 'read_only' AND Value <> 'OFF' AND NOT ($is_fenced);"
         [ "$seconds" -le 5 ] || seconds=5
+        is_replica=yes
     fi
     deadline=$(($(date +%s) + seconds))
     while [ -n "$(sql "$waiting" "$@")" ]; do
         if [ "$(date +%s)" -ge $deadline ]; then
-            echo "kingbus-drain: Kingbus has not fenced the server within $seconds s: fencing it now" >&2
+            [ -n "${is_replica:-}" ] ||
+                echo "kingbus-drain: Kingbus has not fenced the server within $seconds s: fencing it now" >&2
             break
         fi
         pause

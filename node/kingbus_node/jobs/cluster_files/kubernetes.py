@@ -6,7 +6,7 @@ import base64
 import copy
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -124,6 +124,7 @@ def _new_cluster(name: str, files: ClusterFiles) -> Document:
             "source": source,
             "access": {"usersSecretRef": {"name": f"{name}-replicas"}, "users": [{"name": REPLICAS_USER}]},
             "storage": {"size": "50Gi"},
+            "bootstrap": {"continueArchive": True},
         },
     }
 
@@ -139,12 +140,23 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
     failover = source.setdefault("failover", {})
     _set_modes(failover, settings)
     candidates = failover.setdefault("candidates", [])
-    listed = _addresses((*source["endpoints"], *candidates))
-    if added := _endpoints(server for server in settings.servers if server not in listed):
+    readers = _addresses(failover.get("readReplicas", ()))
+    added_readers = [server for server in settings.failover.read_replicas if server not in readers]
+    listed = [*_addresses((*source["endpoints"], *candidates)), *readers, *added_readers]
+    if (added := _endpoints(server for server in settings.servers if server not in listed)) or added_readers:
         candidates += added
+        _set_optional(failover, "readReplicas", _endpoints([*readers, *added_readers]))
         if "revision" in failover:
             failover["revision"] += 1
     failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
+
+
+def _set_optional(section: Document, key: str, items: Sequence[object]) -> None:
+    """Set a list that earlier releases do not know, or remove it if it is empty."""
+    if items:
+        section[key] = items
+    else:
+        section.pop(key, None)
 
 
 def _set_modes(failover: Document, settings: SourceSettings) -> None:
@@ -248,6 +260,7 @@ def changed_source(cluster: Document, files: ClusterFiles, read_secret: ReadSecr
     endpoints, candidates = _endpoints(settings.endpoints), _endpoints(settings.failover.candidates)
     if (endpoints, candidates) != (source["endpoints"], failover.get("candidates", [])):
         changed["endpoints"], failover["candidates"] = endpoints, candidates
+    _set_optional(failover, "readReplicas", _endpoints(settings.failover.read_replicas))
     if settings.semi_sync != source.get("semiSync", True):
         changed["semiSync"] = settings.semi_sync
     if settings.failover.mode != "off" and source["failover"]["mode"] == "Off" and settings.failover.admin_user_file:
@@ -307,6 +320,7 @@ def _copy_source(source: Document, own: Document, running: ClusterFiles, local: 
     own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
     failover, copied = own.setdefault("failover", {}), ("candidates", "revision", "keepKeys", "adminSecretRef")
     failover |= {key: value for key, value in source["failover"].items() if key in copied}
+    _set_optional(failover, "readReplicas", source["failover"].get("readReplicas", []))
     _set_modes(failover, running.config.source)
     if source.get("semiSync", True) != own.get("semiSync", True):
         own["semiSync"] = source.get("semiSync", True)
@@ -359,6 +373,7 @@ def _set_servers(settings: Document, source: Document) -> None:
         "rejoin": failover.get("rejoin", "Manual").lower(),
         "candidates": [*map(str, _addresses(failover.get("candidates", ())))],
     }
+    _set_optional(settings["failover"], "read_replicas", [*map(str, _addresses(failover.get("readReplicas", ())))])
 
 
 def _trusted_keys(source: Document, read_secret: ReadSecret) -> bytes:

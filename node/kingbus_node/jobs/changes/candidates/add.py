@@ -70,6 +70,7 @@ class AddCandidateRequest:
     password_file: Path | None = None
     node_ca: str = ""
     replaces_data: bool = False
+    reads_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +90,7 @@ class AddCandidateResult:
     is_ready: bool = False  # the leader says that the server can be promoted
     protected_source: str | None = None
     rejoin: RejoinOutcome | None = None  # if the server had to be pointed at the cluster; a refusal ends the job
+    takes_reads: bool = False  # the leader says so of a read replica
 
 
 def add_candidate(context: JobContext, request: AddCandidateRequest) -> AddCandidateResult:
@@ -115,6 +117,8 @@ class _Addition:
         self._logins = read_logins(context, request.fill)
 
     def run(self) -> AddCandidateResult:
+        if self._request.reads_only:
+            self._check_reads_only()
         contents = self._inspect()
         if self._files.config.source.failover.mode == "off":
             self._observer.note(_COMMITS_WAIT)
@@ -155,7 +159,14 @@ class _Addition:
         left = list(result.work_left())
         if self._context.dry_run or result.servers[1].has_work:
             return AddCandidateResult(left, rejoin=rejoin)
-        return replace(self._await_ready(left), rejoin=rejoin)
+        is_reads_only = self._server in self._files.config.source.failover.read_replicas
+        return replace(self._await_reads(left) if is_reads_only else self._await_ready(left), rejoin=rejoin)
+
+    def _check_reads_only(self) -> None:
+        if self._files.config.source.failover.mode == "off":
+            raise OperationError(
+                "Kingbus routes reads only with failover. Add the first server without --reads-only", Reason.SETTINGS
+            )
 
     def _find_account(self) -> ReplicationAccount:
         return find_account(self._files, self._request.user, self._request.password_file, self._request.node_ca)
@@ -264,6 +275,7 @@ class _Addition:
             lists_candidates=lists_candidates,
             replaces_data=replaces_data,
             awaits_restarts=True,
+            reads_only=options.reads_only,
         )
         return prepare_servers(self._context, request, self._files, self._logins[-1])
 
@@ -341,6 +353,18 @@ class _Addition:
             if any(one.server == str(self._server) and one.errant_gtids for one in self._client.status().servers):
                 break
         return AddCandidateResult([*left, *problems])
+
+    def _await_reads(self, left: Sequence[str]) -> AddCandidateResult:
+        self._observer.step(f"Wait until {self._server} takes reads")
+        obstacle = ""
+        for _ in polling(_READY_TIMEOUT, _POLL_INTERVAL, self._observer.check_interrupt):
+            for one in self._client.status().servers:
+                if one.server == str(self._server) and one.reads_only:
+                    if one.takes_reads:
+                        return AddCandidateResult(left, takes_reads=True)
+                    obstacle = one.read_obstacle
+        problem = f"{self._server} is listed, but {obstacle or 'takes no reads yet'}. See `kingbus status`."
+        return AddCandidateResult([*left, problem])
 
     def _find_listed(self, primary: Primary) -> Candidate | None:
         return next((one for one in primary.candidates if one.server == str(self._server)), None)

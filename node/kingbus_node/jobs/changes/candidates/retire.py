@@ -86,7 +86,8 @@ def _retire(context: JobContext, server: Address, deployment: Deployment) -> Ret
         if session is not None or (is_listed and not is_alias):
             for note in retired_server.describe_leftovers(server, session, users, files.directory):
                 observer.note(note)
-    others = [one for one in files.config.source.servers if one != cluster.view.source]
+    left = files.config.source
+    others = [one for one in left.servers if one not in (cluster.view.source, *left.failover.read_replicas)]
     if is_on and not others:
         observer.note(
             f"Warning: no candidate is left, so {cluster.view.source} is not protected, and its commits still wait for "

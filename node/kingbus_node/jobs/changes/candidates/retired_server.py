@@ -31,6 +31,10 @@ def remove_server(section: Document, server: Address, source: Address) -> None:
     if (failover := section.get("failover")) and failover.get("candidates"):
         endpoints = (Address.parse(str(name), MYSQL_PORT) for name in section["endpoints"])
         failover["candidates"] = without(failover["candidates"], server, *endpoints)
+    if failover and failover.get("read_replicas"):
+        failover["read_replicas"] = without(failover["read_replicas"], server)
+        if not failover["read_replicas"]:
+            del failover["read_replicas"]  # nodes of earlier releases refuse the key
 
 
 def is_replica(session: DbaSession, cluster: ClusterView) -> bool:

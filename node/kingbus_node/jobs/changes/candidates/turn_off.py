@@ -199,6 +199,8 @@ class _TurningOff:
             section["endpoints"] = [str(self._source)]
             if away:
                 section["failover"] = (section.get("failover") or {}) | {"candidates": [*map(str, away)]}
+                for server in set(self._files.config.source.failover.read_replicas).difference(away, [self._source]):
+                    retired_server.remove_server(section, server, self._source)
             else:
                 section.pop("failover", None)
             if not keeps_semi_sync:  # or status would report a source that does not wait

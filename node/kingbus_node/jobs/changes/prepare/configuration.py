@@ -75,7 +75,8 @@ def plan_configuration(
             f"{files.home / CONFIGURATION} is for {', '.join(map(str, settings.servers))}, not {request.source}. "
             "Name one of these as the source, correct source.endpoints, or choose another directory with --to"
         )
-    added = [str(address) for address in request.candidates if address not in settings.servers]
+    listed = settings.failover.read_replicas if request.reads_only else settings.servers
+    added = [str(address) for address in request.candidates if address not in listed]
     is_off = settings.failover.mode == "off"
     mode = request.mode or ("manual" if is_off and (request.candidates or request.rejoin) else None)
     rejoin = request.rejoin
@@ -93,7 +94,10 @@ def plan_configuration(
                 del source["semi_sync"]  # failover needs it. `refuse_takeover` refuses if other replicas serve it
             failover = source["failover"] = source.get("failover") or {}
             failover["mode"] = mode or settings.failover.mode
-            if added:
+            if added and request.reads_only:
+                failover["read_replicas"] = [*map(str, listed), *added]
+                failover["candidates"] = [name for name in map(str, settings.failover.candidates) if name not in added]
+            elif added:
                 failover["candidates"] = [*map(str, settings.failover.candidates), *added]
             if rejoin == "manual" and not knows_rejoin:
                 failover.pop("rejoin", None)

@@ -30,3 +30,4 @@ class PrepareRequest:
     lists_candidates: bool = True  # false to leave source.failover in the files as it is
     replaces_data: bool = False  # the named candidates count as empty, because the caller will empty them
     awaits_restarts: bool = False  # also leave it so while a candidate lacks lines in my.cnf
+    reads_only: bool = False  # list the named candidates as read replicas
