@@ -44,7 +44,7 @@ from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.metadata import Changes, ContinuedArchive, Metadata, Part, StoredArchive
+from kingbus_node.store.metadata import Changes, ContinuedArchive, Metadata, Part, ReadRoute, StoredArchive
 from kingbus_node.store.state import LogState
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.errors import CommandRejected
@@ -239,7 +239,7 @@ def _new_metadata(
     """
     parts = [*(part for part in catalog.parts if part.first <= end.index), Part(secrets.token_hex(8), end.index + 1)]
     metadata = Metadata.archive.to(StoredArchive(cluster, parts)) | Metadata.cluster_uuid.to(str(uuid.uuid4()))
-    metadata |= Metadata.protected.to(()) | Metadata.promotion.to(None)
+    metadata |= Metadata.protected.to(()) | Metadata.promotion.to(None) | Metadata.read_route.to(ReadRoute())
     metadata |= Metadata.foreign_archives.to(()) | Metadata.source_starts.to(None)
     promotes = config.source.failover.mode != "off" or end.metadata.writable is not None
     if is_unattended or promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:
