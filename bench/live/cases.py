@@ -48,6 +48,8 @@ class Setup:
     """Make the source the primary of a group of three, without semi-sync."""
     applying_replica: bool = False
     """Add a replica that applies what it reads from a Kingbus follower, or from the source if there are no nodes."""
+    further_replicas: int = 0
+    """Add this many more such replicas, with small buffers and without syncs, so that they fit on one machine."""
     like_group_member: bool = False
     """Give all servers the release and options that Group Replication needs."""
     filters: int = 0
@@ -88,7 +90,7 @@ _READERS: Final = (1, 16, 100)
 _MARIADB: Final = Flavor.MARIADB
 
 _REGION_REPLICA: Final = Setup(tls=True, applying_replica=True, like_group_member=True, in_region=True)
-_REGION_CLUSTER: Final = replace(_REGION_REPLICA, nodes=3)
+REGION_CLUSTER: Final = replace(_REGION_REPLICA, nodes=3)
 _REGION_BASELINES: Final = {
     FLOOR: replace(_REGION_REPLICA, floor=True, tls=False),
     "semi-sync": _REGION_REPLICA,
@@ -119,9 +121,9 @@ CASES: Final = (
     Case(Table.LAG, FILTERS, Setup(nodes=1, filters=5), Setup(nodes=1), (50,), LAG_RATE),
     Case(Table.GTID_SET, "5000-uuids", Setup(nodes=3, uuids=5000), Setup(nodes=3), (1,)),
     *(
-        Case(Table.REGION, name, _REGION_CLUSTER, baseline, clients, row_bytes=row_bytes)
+        Case(Table.REGION, name, REGION_CLUSTER, baseline, clients, row_bytes=row_bytes)
         for clients, row_bytes in ((_CLIENTS, SMALL_ROW), ((8,), 20_000), ((1,), 100_000))
         for name, baseline in _REGION_BASELINES.items()
     ),
-    *(Case(Table.PAUSES, event.value, _REGION_CLUSTER, _REGION_CLUSTER, (1,)) for event in Event),
+    *(Case(Table.PAUSES, event.value, REGION_CLUSTER, REGION_CLUSTER, (1,)) for event in Event),
 )

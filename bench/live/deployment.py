@@ -182,6 +182,13 @@ def deploy(setup: Setup, environment: Environment, *, with_semi_sync: bool) -> I
             _start_group(deployment, directory, stack)
         elif setup.applying_replica:
             deployment.appliers = [_start_durable_server(setup, source.binaries, directory, 2, stack)]
+            for server_id in range(3, 3 + setup.further_replicas):
+                options = {**_SOURCE_OPTIONS_BY_FLAVOR[setup.flavor], "replica-parallel-workers": 0}
+                server = Server(
+                    source.binaries, directory / f"server-{server_id}", server_id=server_id, options=options
+                )
+                _start_server(server, stack)
+                deployment.appliers.append(server)
         _prepare_source(source, setup, sysbench)
         with_semi_sync &= not setup.group_replication
         if with_semi_sync:
@@ -196,7 +203,7 @@ def deploy(setup: Setup, environment: Environment, *, with_semi_sync: bool) -> I
         elif with_semi_sync:
             deployment.stand_in_pids = [_start_replica(source, setup, directory, stack).pid]
         if setup.applying_replica:
-            _connect_applying_replica(deployment)
+            _connect_applying_replicas(deployment)
         if setup.nodes and setup.in_region:
             deployment.wait_protected()
         if with_semi_sync:
@@ -243,10 +250,11 @@ def _start_group(deployment: Deployment, directory: Path, stack: ExitStack) -> N
     ReplicationGroup([primary, *deployment.appliers], _REGION_GROUP_SETTINGS if deployment.setup.in_region else None)
 
 
-def _connect_applying_replica(deployment: Deployment) -> None:
+def _connect_applying_replicas(deployment: Deployment) -> None:
     cluster = deployment.cluster
     upstream = deployment.source if cluster is None else cluster.followers(cluster.wait_leader())[0]
-    replicate(deployment.appliers[0], Upstream(upstream.port), options=f", SOURCE_SSL = {int(deployment.setup.tls)}")
+    for server in deployment.appliers:
+        replicate(server, Upstream(upstream.port), options=f", SOURCE_SSL = {int(deployment.setup.tls)}")
 
 
 def _start_floor(source: Server, directory: Path, stack: ExitStack) -> list[int]:

@@ -1,4 +1,4 @@
-"""The Service `<name>-source` against a real API server: its route, deletion, the nodes' rights, and SourceRoutable."""
+"""`<name>-source` and `<name>-read` against a real API server: routes, deletion, rights, and SourceRoutable."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import yaml
 from support.kube.api import minimal_cluster, wait_allowed, with_field
 from support.kube.harness import new_harness
 from unit.cluster.fake_leader_term import FakeLeaderTerm
@@ -17,7 +18,9 @@ from unit.source.harness import MemoryLog
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.kube.api import ApiError, ServiceApi
 from kingbus_node.kube.deletion import Deletion
+from kingbus_node.kube.read_service import ReadService
 from kingbus_node.kube.source_service import Routing, SourceService
+from kingbus_node.store.metadata import ReadServer
 from kingbus_node.util.addresses import Address
 from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.resources import path
@@ -71,8 +74,8 @@ class Leader:
         self.service()._sync(self._term)
         return self.addresses()
 
-    def addresses(self):
-        return [one["addresses"][0] for one in self.slices.get("orders-source").get("endpoints") or []]
+    def addresses(self, name="orders-source"):
+        return [one["addresses"][0] for one in self.slices.get(name).get("endpoints") or []]
 
 
 def fake_dns(monkeypatch):
@@ -128,6 +131,50 @@ def test_route_follows_the_leader_but_not_a_delayed_one(slices, monkeypatch):
     finally:
         thread.stop()
     assert leader.routes(DB1, [A], identified=A) == [B]
+
+
+def test_read_service_leads_to_the_recorded_replicas_or_else_the_identified_source(slices, monkeypatch):
+    leader = Leader(slices, monkeypatch)
+
+    def routes(ips, term=1):
+        source, readers = leader.service(), {str(at): ReadServer(str(at), 0, ip) for at, ip in ips.items()}
+        ReadService.beside(source, source._routing, lambda: readers)._sync(term)
+        return leader.addresses("orders-read")
+
+    leader.routes(DB1, [A])
+    assert routes({DB2: B, "db3.test:3306": "192.0.2.3", "db4.test:3307": "192.0.2.4"}) == [B, "192.0.2.3"]
+    assert routes({DB2: B}) == [B]
+    assert routes({}) == [], "the last replica is not kept in place of a source that is not identified"
+    leader.routes(DB1, [A, B], identified=A, also_at=B)
+    assert routes({}) == [A]
+    assert routes({DB2: V6}, term=2) == [B]
+    assert routes({}) == [B], "a delayed leader changes nothing"
+
+
+def test_own_service_named_read_is_left_alone_and_blocks_nothing(namespace):
+    spec = {"selector": {"app": "mysql"}, "ports": [{"port": 3306}]}
+    own = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "orders-read"}, "spec": spec}
+
+    async def scenario():
+        async with new_harness(namespace, body=FAILS_OVER) as it:
+            created = await it.admin.create(namespace.scoped(own))
+            await it.settle(2)
+            assert await it.admin.get("Service", namespace.name, "orders-read") == created
+            assert await it.admin.get("EndpointSlice", namespace.name, "orders-read") is None
+            role = await it.admin.get("Role", namespace.name, "orders")
+            assert dig(role, "rules", 1, "resourceNames") == ["orders-source"]
+            assert (await it.condition("Degraded"))["reason"] != "NameTaken"
+
+            wanted = {"spec": {"source": {"failover": {"readReplicas": [{"host": "db3"}], "readFromSource": False}}}}
+            await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", wanted)
+            await it.reconcile()
+            assert (await it.condition("Degraded"))["reason"] == "NameTaken"
+            config = await it.admin.get("ConfigMap", namespace.name, "orders-config")
+            failover = yaml.safe_load(config["data"]["kingbus.yaml"])["source"]["failover"]
+            assert (failover["read_replicas"], failover["read_from_source"]) == (["db3:3306"], False)
+            assert "max_read_lag" not in failover
+
+    asyncio.run(scenario())
 
 
 def test_deletion_needs_both_lost_rights_and_a_missing_service(slices, namespace, monkeypatch):

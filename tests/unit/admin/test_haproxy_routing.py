@@ -61,6 +61,7 @@ class Rig:
     def use(self, text):
         text = text.replace("/etc/haproxy/kingbus.crt", f"{self.directory}/certs/ca.crt")
         self.proxy = haproxy.SourceProxy(text, self.directory)
+        self.port = self.proxy.port
 
     def start(self, *options, environment=None):
         running = haproxy.running(self.proxy.file, *options, suite=self.suite, environment=environment)
@@ -68,7 +69,7 @@ class Rig:
 
     def reached(self):
         """Return the server that a new connection reaches, "" if HAProxy closes it, or None if nothing listens."""
-        with suppress(OSError), socket.create_connection(("127.0.0.1", self.proxy.port), 10) as client:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", self.port), 10) as client:
             return client.recv(100).decode()
         return None
 
@@ -81,15 +82,19 @@ class Rig:
             assert self.reached() == name
             time.sleep(0.05)
 
-    def session(self):
-        self.wait_for(self.source.name)
-        client = self.stack.enter_context(socket.create_connection(("127.0.0.1", self.proxy.port), 30))
-        assert client.recv(100).decode() == self.source.name
+    def session(self, server=None):
+        name = (server or self.source).name
+        self.wait_for(name)
+        client = self.stack.enter_context(socket.create_connection(("127.0.0.1", self.port), 30))
+        assert client.recv(100).decode() == name
         return client
 
-    def lose_quorum(self):
+    def tell(self, **answers):
         for node in self.nodes:
-            node.stale = "no quorum"
+            vars(node).update(answers)
+
+    def lose_quorum(self):
+        self.tell(stale="no quorum")
 
 
 def is_open(session):
@@ -229,3 +234,51 @@ def test_recovered_cluster_with_a_shorter_log_is_followed(rig):
     for node in rig.nodes:
         vars(node).update(primary=rig.other.name, index=1)
     rig.wait_for(rig.other.name)
+
+
+@pytest.mark.parametrize("suite", [haproxy.OLDEST, SUITE, NEWEST])
+def test_reads_go_to_listed_servers_and_else_to_the_source_if_allowed(rig):
+    rig.port = rig.proxy.read_port
+    rig.tell(readers=("unlisted:3306", rig.other.name))
+    rig.start()
+    rig.wait_for(rig.other.name)
+    rig.stays_at(rig.other.name)
+    session = rig.session(rig.other)
+
+    rig.tell(readers=None)  # an election
+    rig.stays_at(rig.other.name)
+    assert is_open(session)
+
+    rig.tell(readers=())
+    rig.wait_for(rig.source.name)
+    wait_until(lambda: not is_open(session), 30, "the session to end")
+    rig.tell(reads_from_source=False)
+    rig.wait_for("")
+    rig.stays_at("")
+
+
+def test_start_sends_no_reads_to_a_server_that_is_not_listed(rig):
+    rig.port = rig.proxy.read_port
+    rig.tell(readers=None)  # a leader of an earlier release
+    rig.start()
+    rig.wait_for(rig.source.name)
+    rig.tell(readers=())
+    rig.stays_at(rig.source.name)
+    assert rig.other.connections == 0
+
+
+@pytest.mark.long
+def test_reads_avoid_a_server_that_has_just_returned_and_a_list_that_nobody_confirms(rig):
+    rig.port = rig.proxy.read_port
+    rig.tell(readers=(rig.source.name, rig.other.name), primary="unlisted:3306")
+    rig.start()
+    rig.wait_for(rig.source.name)
+    rig.wait_for(rig.other.name)
+
+    rig.other.server_close()
+    assert {rig.reached() for _ in range(4)} == {rig.source.name}
+    with Echo(rig.addresses[1]) as returned:
+        rig.stays_at(rig.source.name)
+        rig.wait_for(returned.name)
+        rig.tell(readers=None)
+        rig.wait_for("")

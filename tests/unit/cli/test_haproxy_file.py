@@ -40,7 +40,7 @@ def write(directory, candidate="db2:3306", nodes=(1, 2, 3)):
 
 def test_manual_shows_the_written_file_without_its_comments(tmp_path):
     assert write(tmp_path)
-    (shown,) = blocks("docs/tasks/route-applications-to-the-source.md", "## Run it", "haproxy")
+    (shown,) = blocks("docs/reference/haproxy.md", "## The file", "haproxy")
     assert re.sub(r" *#.*\n", "", (tmp_path / "haproxy.cfg").read_text()).strip() == shown.strip()
     assert write(tmp_path) is None
 
@@ -75,7 +75,9 @@ def test_released_file_gets_the_new_settings_and_keeps_its_edits(tmp_path, newli
     new, old = edit(file.read_text()), edit(RELEASED_FILE.read_text())
     file.write_text(old, newline=newline)
     assert "reload" in write(tmp_path)
-    assert settings(file.read_text()) == settings(new)
+    # It gets no port for reads, which may be in use on its hosts.
+    without_reads = re.sub(r"(?s)\nfrontend readers.*(?=\nlisten nodes)", "", new)
+    assert settings(file.read_text()) == settings(re.sub(r".*(reader|/read|txn\.|fallback).*\n", "", without_reads))
     remaining = iter(file.read_text().splitlines())
     assert all(line in remaining for line in old.splitlines())  # in their order
     assert write(tmp_path) is None

@@ -1,0 +1,137 @@
+"""HAProxy's port for reads, between real nodes and servers, under a writer and a reader."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing, contextmanager
+
+import pymysql
+import pytest
+from integration.failover.test_drain import drain, wait_for_writes
+from integration.failover.test_reload import reload, write
+from support.commands import kingbus
+from support.failover.hook import run_hook
+from support.failover.testbed import MARIADB, MYSQL, CommandRefused
+from support.servers.repeating import repeating
+from support.tools import haproxy
+
+from kingbus_node.demo.servers.instance import connect
+from kingbus_node.demo.servers.managed import APPLICATION, accounts
+from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import TABLE, Ledger
+from kingbus_node.jobs.cluster_files.setup.haproxy import configuration
+from kingbus_node.util.addresses import Address
+
+
+class Reader:
+    """Connects again and again. `reached` has each server's port, or None for a failure."""
+
+    def __init__(self, port):
+        self.port, self.reached = port, []
+
+    def read(self):
+        try:
+            with closing(connect(self.port, user=APPLICATION, password="")) as session, session.cursor() as cursor:
+                cursor.execute("SELECT @@port")
+                self.reached.append(cursor.fetchone()[0])
+        except (pymysql.MySQLError, OSError):
+            self.reached.append(None)
+
+    def wait_for(self, *servers):
+        """Wait until ten connections in a row have reached exactly these servers."""
+        ports, start, began = {server and server.port for server in servers}, len(self.reached), time.monotonic()
+
+        def is_routed():
+            return len(last := self.reached[start:][-10:]) == 10 and set(last) == ports
+
+        wait_until(is_routed, 90, f"reads to reach {ports}", found=lambda: str(self.reached[-10:]))
+        print("TIMING", ports, round(time.monotonic() - began, 1), self.reached.count(None))
+
+
+@contextmanager
+def applications(stage, directory):
+    for replica in stage.servers[1:]:
+        wait_caught_up(stage.servers[0], replica)
+    servers = [Address.parse(stage.name(server)) for server in stage.servers]
+    nodes = [Address("127.0.0.1", node.admin_port) for node in stage.cluster.nodes]
+    proxy = haproxy.SourceProxy(configuration(servers, nodes, tls=False), directory)
+    reader = Reader(proxy.read_port)
+    with (
+        haproxy.running(proxy.file),
+        Ledger(proxy.port, APPLICATION, clients=1, pause=0.1) as ledger,
+        repeating(reader.read, 0.05),
+    ):
+        wait_for_writes(ledger)
+        yield reader
+
+
+def configure(stage, **failover):
+    write(stage.cluster.running, failover=failover)
+    for node in stage.cluster.running:
+        reload(node)
+
+
+def status(stage):
+    return " ".join(kingbus(stage.cluster.wait_leader(), "status", check=False).stdout.split())
+
+
+@pytest.mark.parametrize("release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
+def test_reads_avoid_a_replica_that_is_behind_or_comes_back_empty(begin, pool, release, tmp_path):
+    stage = begin(release, nodes=1, failover={"max_read_lag": "2s"})
+    source, replica = stage.servers
+    empty = pool.server(release)
+    empty.sql("SET sql_log_bin = 0", *accounts(empty.binaries), "SET GLOBAL read_only = 1")
+    with applications(stage, tmp_path) as reader:
+        reader.wait_for(replica)
+        with closing(replica.connect()) as blocker:
+            blocker.query(f"LOCK TABLES {TABLE} READ")  # the replica still receives everything
+            reader.wait_for(source)
+            behind = f"{stage.name(replica)} is more than 2 s behind"
+            wait_until(lambda: behind in status(stage), 60, "status to give the reason", interval=0.5)
+        reader.wait_for(replica)
+
+        replica.kill()
+        reader.wait_for(source)
+        stage.proxy(replica).target_port = empty.port
+        leader = stage.cluster.wait_leader()
+        wait_until(lambda: leader.local_status().servers[1].may_be_empty, 60, "a poll of it", interval=0.2)
+        configure(stage, read_from_source=False)
+        reader.wait_for(None)
+        assert not any(server.takes_reads for server in leader.local_status().servers)
+    assert empty.port not in reader.reached
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+def test_reads_follow_stops_drains_an_election_and_a_failover(begin, release, tmp_path):
+    stage = begin(release, servers=3)
+    source, read_replica, candidate = stage.servers
+    configure(stage, read_replicas=[stage.name(read_replica)], candidates=[stage.name(candidate)])
+    with applications(stage, tmp_path) as reader:
+        reader.wait_for(read_replica, candidate)
+        with pytest.raises(CommandRefused, match="reads only"):
+            stage.promote(read_replica, accept_loss=True)
+
+        read_replica.sql("STOP REPLICA SQL_THREAD")
+        reader.wait_for(candidate)
+        assert f"the read replica {stage.name(read_replica)} takes no reads" in status(stage)
+        read_replica.sql("START REPLICA")
+        reader.wait_for(read_replica, candidate)
+
+        start = len(reader.reached)
+        run_hook(candidate)
+        reader.wait_for(read_replica)
+        assert reader.reached[start:].count(None) <= 1, "only a session that is open when it leaves is closed"
+        assert stage.view()["protected"]["state"] == "unprotected"
+        drain(stage, candidate, undo=True)
+        reader.wait_for(read_replica, candidate)
+
+        start = len(reader.reached)
+        stage.cluster.wait_leader().kill()
+        wait_until(lambda: len(reader.reached) > start + 250, 120, "reads for longer than HAProxy keeps an old list")
+        assert set(reader.reached[start:]) == {read_replica.port, candidate.port}
+
+        source.kill()
+        assert stage.promote()["to"] == stage.name(candidate)
+        reader.wait_for(read_replica)
