@@ -232,6 +232,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         supports_filters=status.get("supports_filters") is True,
         config=_config(status.get("config")),
         servers=tuple(map(_server, _last(status.get("servers")))),
+        ignores_reads=any(dig(server, "takes_reads") is None for server in _last(status.get("servers"))),
         rejoins=tuple(_rejoin(server) for server in _last(status.get("servers")) if dig(server, "rejoin")),
         saved_errant=_saved_errant(status.get("saved_errant")),
     )

@@ -86,6 +86,14 @@ class PointLeaderService:
 
 
 @dataclass(frozen=True, slots=True)
+class EmptyReadService:
+    """An action that removes all addresses from the EndpointSlice for reads. Fails if that has changed."""
+
+    name: str
+    resource_version: str
+
+
+@dataclass(frozen=True, slots=True)
 class MarkVolume:
     """An action that records on a claim which cluster its volume belongs to. Fails if the claim has changed.
 
@@ -197,6 +205,7 @@ Action = (
     | LabelPod
     | AnnotatePod
     | PointLeaderService
+    | EmptyReadService
     | MarkVolume
     | OwnVolume
     | BootstrapCluster
@@ -232,6 +241,7 @@ INDEPENDENT = (
     LabelPod,
     AnnotatePod,
     PointLeaderService,
+    EmptyReadService,
     OwnVolume,
     ExpandVolume,
     DeleteObject,

@@ -132,6 +132,7 @@ class NodeView:
     supports_filters: bool = False
     config: ConfigView | None = None  # None for an earlier release, which reads its file only when it starts
     servers: tuple[ServerView, ...] = ()
+    ignores_reads: bool = False  # it manages servers, but is of a release that does not route reads
     rejoins: tuple[RejoinView, ...] = ()
     saved_errant: tuple[SavedErrantView, ...] | None = None  # those not dismissed; None if not reported
 

@@ -77,6 +77,7 @@ from kingbus_operator.planning.observed import (
     pod_annotation,
 )
 from kingbus_operator.planning.quorum import Quorum, quorum
+from kingbus_operator.planning.reads import empty_stale_read_service, read_name_problems
 from kingbus_operator.planning.reloads import reload_actions, reload_problems, reloading_pods
 from kingbus_operator.planning.updates import current_release, delay_reason, with_live_template
 from kingbus_operator.planning.volume_ownership import (
@@ -141,6 +142,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     actions: list[Action] = [*_update_labels(observed, view), *applied, *_delete_unused(desired, observed, manifests)]
     actions += observed.stalled_backup_jobs
     actions += _repair_leader_service(desired, observed, view)
+    actions += empty_stale_read_service(inputs, observed, view)
     actions += mark_volumes(observed)
     problems = [*archive_problems(view), *volume_problems(desired, observed, view)]
     actions += _update_claims(desired, observed, problems)
@@ -149,7 +151,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     reloading = reloading_pods(observed, statefulset)
     actions += reload_actions(reloading, statefulset, configmap, desired.now)
     problems += reload_problems(reloading)
-    problems += _read_name_problems(inputs)
+    problems += read_name_problems(inputs)
     actions += _update_source(desired, observed, view, inputs, statefulset)
     fill = _fill(desired, observed, view, inputs)
     if fill is not None and fill.start is not None:
@@ -244,15 +246,6 @@ def _is_read_name_taken(desired: Desired, observed: Observed) -> bool:
     """Return whether ``<name>-read`` has another owner. Earlier releases allowed that, so it blocks nothing else."""
     name = Names(desired.cluster.name, desired.cluster.namespace).read
     return not all(may_write(desired, observed.objects.get((kind, name))) for kind in ("Service", "EndpointSlice"))
-
-
-def _read_name_problems(inputs: Inputs) -> Iterator[Problem]:
-    """Report a taken name only if the spec has a setting for reads, which shows that the Service is wanted."""
-    failover = inputs.cluster.spec.source.failover
-    is_wanted = failover.read_replicas or failover.max_read_lag or failover.read_from_source is not None
-    if inputs.read_name_taken and is_wanted:
-        text = f"the Service or EndpointSlice {inputs.names.read} belongs to another application"
-        yield Problem("NameTaken", f"{text}, so this cluster has no address for reads: delete it if it is not needed")
 
 
 def _secret_has_key(found: bool | None, mark: str, live: Json | None) -> bool:

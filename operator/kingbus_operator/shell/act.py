@@ -28,6 +28,7 @@ from kingbus_operator.planning.actions import (
     BootstrapCluster,
     DeleteBackupJob,
     DeleteObject,
+    EmptyReadService,
     Event,
     ExpandVolume,
     LabelPod,
@@ -95,6 +96,11 @@ class Actor:
             case PointLeaderService(pod, term, version):
                 await self._point_service(pod, term, version)
                 return Event("Normal", "LeaderServiceRepaired", f"Service {self._cluster.name} now selects {pod}")
+            case EmptyReadService(name, version):
+                emptied: Json = {"metadata": {"resourceVersion": version}, "endpoints": []}
+                await self._api.merge_patch("EndpointSlice", namespace, name, emptied)
+                text = f"Service {name} leads to no server, because the leader's release does not route reads"
+                return Event("Warning", "ReadServiceEmptied", text)
             case MarkVolume(claim, uid, version, cluster_id, incarnation, removed):
                 marked: Json = {"uid": uid, "resourceVersion": version, "labels": selector(self._cluster.name)}
                 annotations: Json = {CLUSTER_ANNOTATION: cluster_id, INCARNATION_ANNOTATION: incarnation}
