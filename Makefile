@@ -222,6 +222,10 @@ bench-quick: venv servers ## scanning, ingest and serving, compared with reading
 bench-live: venv ## semi-sync commits and reader lag, compared with MySQL alone (ARGS="--help")
 	PYTHONPATH=tests $(PY) -m bench.live $(ARGS)
 
+.PHONY: bench-managed
+bench-managed: venv servers ## the leader's CPU time per commit with 10 managed servers, compared with 2 (root only)
+	PYTHONPATH=tests $(PY) -m bench.managed_servers $(ARGS)
+
 .PHONY: bench-serve
 bench-serve: venv servers ## readers that catch up, compared with reading from the source (ARGS="--help")
 	PYTHONPATH=tests $(PY) -m bench.serve $(ARGS)

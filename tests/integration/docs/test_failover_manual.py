@@ -125,6 +125,20 @@ def test_failover_tasks_work_on_one_cluster(site: Site):
     turn_failover_off(site)
 
 
+@pytest.mark.parametrize("release", ["mysql-8.4"])
+@pytest.mark.long
+def test_read_replica_is_added_and_retired(site: Site):
+    protect(site)
+    page, cluster = "docs/tasks/route-reads-to-replicas.md", site.shell.directory / "cluster"
+    with supervised(added := site.server("db3")):
+        assert "takes reads, and is never promoted" in site.follow(page, RUN)
+    site.watch(page, CHECK, until="^Reads +db2.*db3")
+    assert "reads only" in site.type("! kingbus source promote db3:3306")
+    assert (cluster / "haproxy.cfg").read_text().count(f"server 127.0.0.1:{added.port} ") == 2
+    site.type("kingbus candidates retire db3:3306")
+    assert "read_replicas" not in (cluster / "kingbus.yaml").read_text()
+
+
 def protect(site: Site) -> None:
     source, candidate = site.servers["db1"], site.server("db2")
     prepare, *others, add, primary = FIRST
