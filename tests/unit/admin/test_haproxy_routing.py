@@ -276,7 +276,7 @@ def test_reads_avoid_a_server_that_has_just_returned_and_a_list_that_nobody_conf
     rig.wait_for(rig.other.name)
 
     rig.other.server_close()
-    assert {rig.reached() for _ in range(4)} == {rig.source.name}
+    rig.wait_for("")
     with Echo(rig.addresses[1]) as returned:
         rig.stays_at(rig.source.name)
         rig.wait_for(returned.name)

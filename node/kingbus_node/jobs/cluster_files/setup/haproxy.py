@@ -79,8 +79,6 @@ backend read-replicas
 @MISSING_HOSTS@\
   balance leastconn
   timeout connect 2s
-  retries 2
-  option redispatch 1
   option httpchk
   http-check send uri /read hdr name %[srv_name]
   default-server check addr 127.0.0.1 port 8079 inter 200ms fall 1 on-marked-down shutdown-sessions
