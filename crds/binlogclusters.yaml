@@ -393,9 +393,49 @@ spec:
                           - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
                             message: 'host must not include a port: set the field port instead'
                             fieldPath: .host
+                      readReplicas:
+                        description: Servers that are managed like candidates and take reads, but are never promoted. Images
+                          of earlier releases do not accept it.
+                        type: array
+                        maxItems: 15
+                        items:
+                          type: object
+                          properties:
+                            host:
+                              description: Host name or IP address, without a port.
+                              type: string
+                              pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                              minLength: 1
+                              maxLength: 253
+                            port:
+                              description: TCP port.
+                              type: integer
+                              minimum: 1
+                              maximum: 65535
+                              format: int64
+                              default: 3306
+                          required:
+                          - host
+                          x-kubernetes-validations:
+                          - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                            message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                            fieldPath: .host
+                          - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                            message: 'host must not include a port: set the field port instead'
+                            fieldPath: .host
+                      maxReadLag:
+                        description: 'How far a replica may be behind the log before it leaves the Service <name>-read. Default:
+                          10s. Images of earlier releases do not accept it.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
+                      readFromSource:
+                        description: 'Whether the Service <name>-read leads to the source while no replica takes reads. Default:
+                          true. Images of earlier releases do not accept it.'
+                        type: boolean
                       revision:
-                        description: Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates
-                          can change only together with a higher number, so that an outdated manifest is refused.
+                        description: Raised by `kubectl kingbus candidates`. While it is set, the lists of servers can change
+                          only together with a higher number, so that an outdated manifest is refused.
                         type: integer
                         minimum: 1
                         format: int64
@@ -537,6 +577,9 @@ spec:
                     - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
                       message: source.failover.stalledAfter must be at least 5s
                       fieldPath: .stalledAfter
+                    - rule: '!has(self.maxReadLag) || self.maxReadLag.matches(''[1-9]'')'
+                      message: source.failover.maxReadLag must be at least 1s
+                      fieldPath: .maxReadLag
                     default:
                       mode: 'Off'
                       candidates: []
@@ -547,7 +590,9 @@ spec:
                 - credentialsSecretRef
                 x-kubernetes-validations:
                 - rule: '!has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)
-                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)'
+                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates &&
+                    (has(self.failover.readReplicas) ? has(oldSelf.failover.readReplicas) && self.failover.readReplicas ==
+                    oldSelf.failover.readReplicas : !has(oldSelf.failover.readReplicas)))'
                   message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
                     from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision'
                   fieldPath: .failover
@@ -1194,6 +1239,11 @@ spec:
                         type: string
                         pattern: ^[A-Za-z0-9-]{1,64}$
                     nullable: true
+                  continueArchive:
+                    description: If archive.url already holds binlogs, bootstrap from them, and route applications to no server
+                      until you have restored the database or chosen to start a new history. This keeps an empty database
+                      from replacing a lost one. Off by default.
+                    type: boolean
                 nullable: true
               services:
                 description: The Services for replicas.
@@ -2196,8 +2246,8 @@ spec:
                   - server
                   - message
               conditions:
-                description: Ready, QuorumHealthy, SourceConnected, Progressing and Degraded. With source.failover also Protected
-                  and SourceRoutable, with its autoFill also Filled, and with an archive also Archived.
+                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded and Healthy. With source.failover
+                  also Protected and SourceRoutable, with its autoFill also Filled, and with an archive also Archived.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:
@@ -2208,7 +2258,7 @@ spec:
                   properties:
                     type:
                       description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable,
-                        Filled or Archived.
+                        Filled, Archived or Healthy.
                       type: string
                       maxLength: 316
                     status:

@@ -90,10 +90,10 @@ rules:
   - apiGroups: [batch]
     resources: [cronjobs]
     verbs: [get, create, patch, delete]
-  # A backup job that cannot start is deleted, because it would block all later ones.
+  # create: for source.failover.autoFill. delete: a backup job that cannot start would block all later ones.
   - apiGroups: [batch]
     resources: [jobs]
-    verbs: [get, delete]
+    verbs: [get, create, delete]
   # Created and deleted according to the spec, if the Prometheus operator or cert-manager is installed.
   - apiGroups: [monitoring.coreos.com]
     resources: [podmonitors, prometheusrules]
@@ -475,17 +475,24 @@ spec:
       expression: >-
         oldObject != null && variables.backups != ''
         && object.spec.?archive.?backups.?toolImage != oldObject.spec.?archive.?backups.?toolImage
+    - name: fill
+      expression: object.spec.source.?failover.?autoFill.?credentialsSecretRef.?name.orValue('')
+    # The programs of its tool image run beside the admin token.
+    - name: otherFill
+      expression: >-
+        oldObject != null && variables.fill != ''
+        && object.spec.source.?failover.?autoFill != oldObject.spec.source.?failover.?autoFill
     - name: issued
       expression: "object.spec.?access.?tls.?issuerRef.hasValue() ? object.metadata.name + '-certificate' : ''"
     - name: nodeKey
       expression: "variables.another ? object.metadata.name + '-tls' : ''"
     - name: adminToken
-      expression: "variables.another || variables.others ? object.metadata.name + '-admin' : ''"
+      expression: "variables.another || variables.others || variables.otherFill ? object.metadata.name + '-admin' : ''"
     - name: pods
       expression: >-
         ['podTemplate', 'podSecurityContext', 'securityContext', 'imagePullSecrets', 'podLabels', 'podAnnotations', 'tolerations', 'priorityClassName', 'serviceAccountAnnotations'].filter(key,
         oldObject == null ? key in object.spec
-        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools) && key in object.spec))
+        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools || variables.otherFill) && key in object.spec))
   # One validation per Secret: the cost limit of an expression allows only two permission checks.
   validations:
     - expression: >-
@@ -533,6 +540,11 @@ spec:
         .name(variables.backups).check('get').allowed()
       messageExpression: >-
         'this change requires permission to get Secret ' + variables.backups + ', whose data it could expose: ask an administrator'
+    - expression: >-
+        variables.fill == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
+        .name(variables.fill).check('get').allowed()
+      messageExpression: >-
+        'this change requires permission to get Secret ' + variables.fill + ', whose data it could expose: ask an administrator'
     - expression: >-
         variables.issued == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.issued).check('get').allowed()
