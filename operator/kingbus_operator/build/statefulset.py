@@ -64,6 +64,7 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
     "access": {"users": True, "revision": True, "tls": {"dns_names"}},
     "storage": {"reclaim"},
     "archive": {"backups"},
+    "bootstrap": {"continue_archive"},
 }
 _MERGE_KEYS = {"volumeMounts": "mountPath", "hostAliases": "ip", "topologySpreadConstraints": "topologyKey"}
 
@@ -147,6 +148,8 @@ def _spec_digest(inputs: Inputs) -> str:
     """Return a digest of the spec fields that restart pods. Defaults are excluded: a release may change them."""
     spec = inputs.cluster.spec
     fields = spec.model_dump(mode="json", exclude_defaults=True, exclude=_NO_RESTART_FIELDS)
+    if spec.bootstrap is not None and spec.bootstrap.continue_archive is not None and spec.bootstrap.archive is None:
+        del fields["bootstrap"]  # the section has only an excluded field
     trusted = spec.source.endpoints if spec.source.trusts_by_address else []  # see `config_digest`
     hosts = [(endpoint.host, endpoint.port) for endpoint in trusted]
     users = bool(spec.access.users)
