@@ -94,7 +94,7 @@ def test_archive_object_keeps_its_stored_keys():
     assert archive_format.read_metadata(data, layout, keys, "name") == dataclasses.replace(metadata, length=len(data))
 
 
-@pytest.mark.parametrize("module", ["kube.prestop", "cli.__main__"])
+@pytest.mark.parametrize("module", ["kube.prestop", "cli.__main__", "cli.auto_fill"])
 def test_modules_started_by_name_keep_their_paths(module):
     """Every StatefulSet names the preStop hook, and its operator may be of another release."""
     assert importlib.util.find_spec(f"kingbus_node.{module}") is not None
