@@ -40,13 +40,19 @@ def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAcc
 
 def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
     free_large_buffers()  # several threads download the parts of a backup
+    stored = cluster.state.metadata.archive
+    settings = _archive_settings(context, cluster, options)
+    return open_archive(settings, options.archive, lambda: "" if stored is None else stored.cluster)
+
+
+def _archive_settings(context: JobContext, cluster: ClusterView, options: FillOptions) -> ArchiveSettings:
     if options.config is not None:
-        return open_archive(load_archive_config(options.config).archive, options.archive)
+        return load_archive_config(options.config).archive
     url, own = context.client.archive().url, context.cluster.archive_config()
     is_directory = url is not None and url.startswith("file://")
     # The files in ./cluster may be another cluster's, and the nodes' directory can be read without them.
     if own is not None and own.archive.url is not None and (own.archive.url == url or not is_directory):
-        return open_archive(own.archive, options.archive)
+        return own.archive
     instead = f"copy a running server, as with --from {cluster.source}"
     if url is None:
         raise OperationError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
@@ -54,4 +60,4 @@ def open_backups(context: JobContext, cluster: ClusterView, options: FillOptions
         raise OperationError(
             f"to read the backups in {url}, give --config with a node's configuration file. Or {instead}", Reason.BACKUP
         )
-    return open_archive(ArchiveSettings(url=url), options.archive)
+    return ArchiveSettings(url=url)
