@@ -50,6 +50,7 @@ def lose_volume(server):
 
 def start_like_the_example(server):
     """Start an empty, read-only server with the cluster's accounts, as deploy/example does."""
+    server.server_id += 10
     server.environment = {"MYSQLD_PARENT_PID": str(os.getpid())}  # for the restart after a clone
     server.start().sql("SET sql_log_bin = 0", *accounts(server.binaries, rewinds=True))
     if server.public_key is not None:
@@ -62,17 +63,18 @@ def archive(tmp_path):
     return {"url": f"file://{tmp_path}/bucket", "interval": "200ms"}
 
 
-@pytest.mark.long(but="mysql-8.4-dump-1")
+@pytest.mark.long(but="mariadb*")
 @pytest.mark.parametrize(
     ("release", "method", "losses"),
-    [("mysql-8.4", "dump", 1), ("mysql-8.4", "dump", 2), ("mysql-8.4", "clone", 2), ("mariadb-10.11", "dump", 2)],
+    [("mysql-8.4", "dump", 2), ("mysql-8.4", "clone", 2), ("mariadb-10.11", "dump", 1)],
 )
 def test_database_and_cluster_are_recovered_from_the_bucket(
     pool, archive, tmp_path, monkeypatch, release, method, losses
 ):
     binaries = ensure(release)
     monkeypatch.setenv("PATH", str(binaries.binlog.parent), prepend=":")
-    first, second = servers = [pool.new_server(release, START_FENCED[binaries.flavor]) for _ in range(2)]
+    plugins = {"plugin-load-add": "semisync_source.so;mysql_clone.so"} if method == "clone" else {}
+    first, second = servers = [pool.new_server(release, {**START_FENCED[binaries.flavor], **plugins}) for _ in range(2)]
     for server in servers:
         start_like_the_example(server)
     mode = "manual" if first.public_key is None else "automatic"
