@@ -105,10 +105,16 @@ spec:
                         # Only a source has semi-sync on, and Kingbus fences it last.
                         waiting="SHOW GLOBAL VARIABLES WHERE Value = 'ON' AND NOT ($is_fenced)
                             AND Variable_name IN ('rpl_semi_sync_source_enabled', 'rpl_semi_sync_master_enabled');"
+                        if [ -z "$(sql "$waiting" "$@")" ]; then  # Kingbus fences a replica once it has routed the reads elsewhere
+                            waiting="SHOW GLOBAL VARIABLES WHERE Variable_name = 'read_only' AND Value <> 'OFF' AND NOT ($is_fenced);"
+                            [ "$seconds" -le 5 ] || seconds=5
+                            is_replica=yes
+                        fi
                         deadline=$(($(date +%s) + seconds))
                         while [ -n "$(sql "$waiting" "$@")" ]; do
                             if [ "$(date +%s)" -ge $deadline ]; then
-                                echo "kingbus-drain: Kingbus has not fenced the server within $seconds s: fencing it now" >&2
+                                [ -n "${is_replica:-}" ] ||
+                                    echo "kingbus-drain: Kingbus has not fenced the server within $seconds s: fencing it now" >&2
                                 break
                             fi
                             pause

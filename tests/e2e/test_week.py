@@ -158,6 +158,7 @@ def start_example(week: Week) -> None:
 
 
 def read_from_replica(week: Week) -> None:
+    week.stage.wait(lambda: week.stage.condition("Filled").get("status") == "True", "the first fill to end")
     reader = "orders-read", "app", "example-app", "SELECT @@hostname FROM shop.orders"
     week.stage.wait(lambda: week.query(*reader) == "mysql-1", "reads to reach the replica")
     # The pod may be on another Kubernetes node, whose routes change a moment later.

@@ -71,6 +71,14 @@ def test_listed_server_is_filled_from_a_backup_and_listed_once(printed, orders):
     assert listing["spec"] == orders["spec"]
 
 
+def test_server_for_reads_never_becomes_a_candidate(printed, orders):
+    _, listing = yaml.safe_load_all(printed("db3", "--reads-only"))
+    failover = listing["spec"]["source"]["failover"]
+    assert (failover["candidates"], failover["readReplicas"]) == ([DB2], [DB3])
+    orders["spec"] = listing["spec"]
+    assert [*yaml.safe_load_all(printed("db3"))][1] == listing
+
+
 def test_no_job_competes_with_the_operator_fill(printed, orders):
     orders["spec"]["source"]["failover"]["autoFill"] = {"toolImage": "mysql:8.4"}
     assert yaml.safe_load(printed("db3"))["kind"] == "BinlogCluster"
@@ -87,7 +95,12 @@ def test_server_that_the_nodes_could_not_manage_is_not_listed(printed, orders, c
 
 @pytest.mark.parametrize(
     ("words", "message"),
-    [("db1", "is the source"), ("db3 --replace", "leave out --replace"), ("localhost", "a pod cannot reach")],
+    [
+        ("db1", "is the source"),
+        ("db2 --reads-only", "Retire it first"),
+        ("db3 --replace", "leave out --replace"),
+        ("localhost", "a pod cannot reach"),
+    ],
 )
 def test_refusal_prints_no_manifest(printed, capsys, words, message):
     with pytest.raises(click.ClickException, match=message):

@@ -23,9 +23,11 @@ _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 
 def print_candidate_manifest(cluster: Cluster, jobs: LongJobs, words: Sequence[str]) -> int:
     """Print the Job that fills a server and the BinlogCluster that lists it. Raises click.ClickException."""
-    command = parse(words).with_values(yes=None)
+    typed = parse(words)
+    command, reads_only = typed.with_values(yes=None, reads_only=None), "reads_only" in typed.values
     fill, server, source = _fill_command(cluster, command), command.servers()[0], cluster.resource["spec"]["source"]
     obstacle = _listing_obstacle(source)
+    listing = _listing(cluster.resource, server, reads_only=reads_only) if obstacle is None else None
     if obstacle is None and "autoFill" in source["failover"]:
         if others := sorted(command.values.keys() - _OPERATOR_OPTIONS):
             option = command.parameters[others[0]].opts[0]
@@ -34,11 +36,12 @@ def print_candidate_manifest(cluster: Cluster, jobs: LongJobs, words: Sequence[s
     else:
         jobs.run(fill, Needs(job=True, client=True), prints_manifest=True)
     if obstacle is None:
-        click.echo(yaml.safe_dump(_listing(cluster.resource, server), sort_keys=False, explicit_start=True), nl=False)
+        click.echo(yaml.safe_dump(listing, sort_keys=False, explicit_start=True), nl=False)
     else:
-        place = f"-c {cluster.name} -n {cluster.resource['metadata']['namespace']}"
-        click.echo(f"# This Job makes {server} a replica. A manifest cannot make it a candidate, because {obstacle}.")
-        click.echo(f"# When the Job has finished, run: kubectl kingbus candidates add {server} {place}")
+        options = f"-c {cluster.name} -n {cluster.resource['metadata']['namespace']}"
+        options += " --reads-only" if reads_only else ""
+        click.echo(f"# This Job makes {server} a replica. A manifest cannot list it, because {obstacle}.")
+        click.echo(f"# When the Job has finished, run: kubectl kingbus candidates add {server} {options}")
     return 0
 
 
@@ -69,13 +72,16 @@ def _listing_obstacle(source: Json) -> str | None:
     return None
 
 
-def _listing(resource: Json, server: Address) -> Json:
+def _listing(resource: Json, server: Address, *, reads_only: bool) -> Json:
     """Return the BinlogCluster with the server listed, and without what the API server adds to it."""
     spec = copy.deepcopy(resource["spec"])
     failover = spec["source"]["failover"]
-    listed = (*spec["source"]["endpoints"], *failover.setdefault("candidates", []))
-    if server not in [Address(one["host"], one.get("port", MYSQL_PORT)) for one in listed]:
-        failover["candidates"].append({"host": server.host, "port": server.port})
+    promotable = _addresses([*spec["source"]["endpoints"], *failover.get("candidates", ())])
+    if reads_only and server in promotable:
+        raise click.ClickException(f"{server} is listed as a candidate. Retire it first, or leave out --reads-only")
+    if server not in promotable + _addresses(failover.get("readReplicas", ())):
+        servers = failover.setdefault("readReplicas" if reads_only else "candidates", [])
+        servers.append({"host": server.host, "port": server.port})
         if "revision" in failover:
             failover["revision"] += 1
     metadata = {key: resource["metadata"].get(key) for key in ("name", "namespace", "labels")}
@@ -83,3 +89,7 @@ def _listing(resource: Json, server: Address) -> Json:
     metadata["annotations"] = {key: value for key, value in annotations.items() if key != _LAST_APPLIED}
     metadata = {key: value for key, value in metadata.items() if value}
     return {"apiVersion": resource["apiVersion"], "kind": resource["kind"], "metadata": metadata, "spec": spec}
+
+
+def _addresses(servers: Sequence[Json]) -> list[Address]:
+    return [Address(one["host"], one.get("port", MYSQL_PORT)) for one in servers]
