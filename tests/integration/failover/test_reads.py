@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import closing, contextmanager
 
 import pymysql
@@ -15,7 +14,6 @@ from support.failover.testbed import MARIADB, MYSQL, CommandRefused
 from support.servers.repeating import repeating
 from support.tools import haproxy
 
-from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
@@ -32,7 +30,10 @@ class Reader:
 
     def read(self):
         try:
-            with closing(connect(self.port, user=APPLICATION, password="")) as session, session.cursor() as cursor:
+            session = pymysql.connect(
+                host="127.0.0.1", port=self.port, user=APPLICATION, read_timeout=10, ssl_disabled=True
+            )
+            with session, session.cursor() as cursor:
                 cursor.execute("SELECT @@port")
                 self.reached.append(cursor.fetchone()[0])
         except (pymysql.MySQLError, OSError):
@@ -40,13 +41,12 @@ class Reader:
 
     def wait_for(self, *servers):
         """Wait until ten connections in a row have reached exactly these servers."""
-        ports, start, began = {server and server.port for server in servers}, len(self.reached), time.monotonic()
+        ports, start = {server and server.port for server in servers}, len(self.reached)
 
         def is_routed():
             return len(last := self.reached[start:][-10:]) == 10 and set(last) == ports
 
         wait_until(is_routed, 90, f"reads to reach {ports}", found=lambda: str(self.reached[-10:]))
-        print("TIMING", ports, round(time.monotonic() - began, 1), self.reached.count(None))
 
 
 @contextmanager
