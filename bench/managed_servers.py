@@ -53,8 +53,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.managed_servers", description=__doc__)
     parser.add_argument("--servers", type=int, choices=range(3, 17), default=10, metavar="N", help="default: 10")
     parser.add_argument("--clients", type=int, default=8, metavar="N", help="default: 8")
-    parser.add_argument("--seconds", type=int, default=5, metavar="N", help="of each measurement (default: 5)")
-    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="default: 5")
+    parser.add_argument("--seconds", type=int, default=10, metavar="N", help="default: 10, which is one cycle of polls")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default: 3")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, to stop the servers
     setup = replace(REGION_CLUSTER, further_replicas=options.servers - 2)

@@ -112,8 +112,9 @@ def _has_correct_mode(seen: Observation, endpoint: Address, status: PolledServer
         return True
     if _is_left_over(seen, endpoint, status):
         return False
-    stays_fenced = seen.is_detached(status) or bool(status.upstream.problem) or seen.awaits_xa(endpoint)
-    return status.access.mode is AccessMode.READ_ONLY or (status.access.mode is AccessMode.FENCED and stays_fenced)
+    if status.access.mode is AccessMode.FENCED:
+        return seen.is_detached(status) or bool(status.upstream.problem) or seen.awaits_xa(endpoint)
+    return status.access.mode is AccessMode.READ_ONLY
 
 
 def _is_left_over(seen: Observation, endpoint: Address, status: PolledServer) -> bool:

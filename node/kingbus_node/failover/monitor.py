@@ -7,7 +7,7 @@ import logging
 import socket
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -17,8 +17,9 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import Interrupter
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
-from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.change_check import ChangeCheck
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.requirements import RunByOthers
 from kingbus_node.dbserver.managed.status import PolledServer
@@ -32,6 +33,8 @@ logger = logging.getLogger(__name__)
 
 _INTERVAL: Final = 1.0
 _PRIVILEGE_CHECK_INTERVAL: Final = 20.0
+_WHOLE_POLL_INTERVAL: Final = 10.0
+"""Seconds between the whole polls of a replica that is polled briefly, and shows no change."""
 _MIN_INTERVAL: Final = 0.1
 _OVERDUE: Final = 3.0
 """Seconds without an answer after which a server has missed a poll."""
@@ -117,6 +120,13 @@ IsComparable = Callable[[Address, PolledServer], bool]
 """Returns whether a poll that has just ended may be compared with the log from now on. If not, it is dropped."""
 
 
+@dataclass(frozen=True, slots=True)
+class _WholePoll:
+    at: float
+    check: ChangeCheck  # from before `status`, so that it misses no change
+    status: PolledServer
+
+
 class _Poller:
     def __init__(
         self,
@@ -139,6 +149,8 @@ class _Poller:
         self._interrupter = Interrupter()
         self._ip: str | None = None
         self._filters_at = 0.0  # when to ask again for filters that could not be read
+        self._whole: _WholePoll | None = None
+        self.is_brief = False
         self.due = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"poll-{endpoint}", daemon=True)
         self._thread.start()
@@ -167,14 +179,14 @@ class _Poller:
                     server = connect_admin(
                         self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
                     )
-                    check_at, filters = 0.0, None
+                    check_at, filters, self._whole = 0.0, None, None
                 started = time.monotonic()
                 if started >= check_at:
                     problem, valid_for = _check_account(server, self._endpoint, self._settings)
                     check_at = started + valid_for
                 log_gtids = self._log.state.executed
                 self._lag.sample(started, log_gtids)
-                status = server.poll(is_routine=True)
+                status = self._poll(server, started)
                 if filters is None:
                     filters = self._filters(status)
                 if filters:
@@ -208,11 +220,23 @@ class _Poller:
                 logger.exception("unexpected error while polling %s", self._endpoint)
                 self._fail(error)
             self._interrupter.stopped.wait(min(_MIN_INTERVAL, _INTERVAL))
-            self.due.wait(_INTERVAL - _MIN_INTERVAL)
+            if self.due.wait(_INTERVAL - _MIN_INTERVAL):
+                self._whole = None
             self.due.clear()
         if server is not None:
             server.close()
         self._interrupter.close()
+
+    def _poll(self, server: ManagedServer, now: float) -> PolledServer:
+        """Poll the server. A brief poll reads only its GTIDs, once it has checked that little else has changed."""
+        whole = self._whole
+        if not self.is_brief:
+            self._whole = None
+            return server.poll(is_routine=True)
+        if whole is not None and now < whole.at + _WHOLE_POLL_INTERVAL and not whole.check.has_changed():
+            return replace(whole.status, gtids=read_gtids(server.queries))
+        self._whole = _WholePoll(now, ChangeCheck(server.queries), server.poll(is_routine=True))
+        return self._whole.status
 
     def _filters(self, status: PolledServer) -> tuple[str, ...] | None:
         """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
@@ -265,6 +289,11 @@ class ServerMonitor:
             poller.settings = settings
             if server not in self._pollers:
                 poller.close()
+
+    def poll_briefly(self, servers: Collection[Address]) -> None:
+        """Let brief polls suffice for these servers, and for no others."""
+        for server, poller in self._pollers.items():
+            poller.is_brief = server in servers
 
     def poll_now(self, server: Address) -> None:
         if (poller := self._pollers.get(server)) is not None:

@@ -61,7 +61,7 @@ class Observation:
         return endpoint in self.config.source.failover.read_replicas
 
     def poll(self, endpoint: Address) -> LastPoll:
-        return self.polls.get(endpoint, LastPoll())
+        return self.polls.get(endpoint) or LastPoll()
 
     def status(self, endpoint: Address) -> PolledServer | None:
         """Return a server's status, if it has been polled recently and since it was last changed."""
@@ -303,6 +303,10 @@ class Observation:
     def promotable(self) -> list[Address]:
         """Return the candidates that can be promoted, in the configured order."""
         return [Address.parse(candidate.server) for candidate in self.candidates() if candidate.able]
+
+    def first_promotable(self) -> Address | None:
+        others = (at for at in self.polls if at != self.source)
+        return next((at for at in others if self._candidate(at, self.poll(at)).able), None)
 
     def preference(self, endpoint: Address) -> tuple[bool, tuple[int, ...]]:
         """Return a key that sorts the better candidate first: one that is not behind, and then the oldest release

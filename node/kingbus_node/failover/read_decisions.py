@@ -19,6 +19,8 @@ from kingbus_node.util.addresses import Address
 
 _SILENT_AFTER: Final = 5.0
 """Seconds after its last good poll at which a server whose next poll hangs leaves the route."""
+_FEW_SERVERS: Final = 3
+"""Whole polls of this many servers cost the leader little."""
 
 
 def decide_readers(seen: Observation) -> dict[str, ReadServer] | None:
@@ -31,6 +33,16 @@ def decide_readers(seen: Observation) -> dict[str, ReadServer] | None:
         elif not why_no_reads(seen, endpoint):
             readers[str(endpoint)] = _identify(poll, poll.status)
     return readers
+
+
+def briefly_polled(seen: Observation) -> list[Address]:
+    """Return the replicas for which brief polls suffice. Those show all that reads need, but not every obstacle to a
+    promotion. So one candidate, on which the protection rests, gets whole polls, and all do once a promotion is likely.
+    """
+    is_calm = seen.metadata.promotion is None and not (seen.poll(seen.source).is_overdue or seen.is_stalled)
+    if len(seen.polls) <= _FEW_SERVERS or not is_calm or (first := seen.first_promotable()) is None:
+        return []
+    return [at for at in seen.polls if at not in (seen.source, first) and str(at) in seen.metadata.read_route.servers]
 
 
 def why_no_reads(seen: Observation, endpoint: Address) -> str | None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
-from kingbus_node.failover.read_decisions import decide_readers, why_no_reads
+from kingbus_node.failover.read_decisions import briefly_polled, decide_readers, why_no_reads
 from kingbus_node.failover.topology import Topology
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.metadata import Metadata, ReadRoute
@@ -45,6 +45,7 @@ def routing_reads(topology: Topology, leader_term: LeaderTerm) -> Iterator[None]
 
 def _update_route(topology: Topology, leader_term: LeaderTerm) -> None:
     seen = topology.observe()
+    topology.poll_briefly(briefly_polled(seen))
     if not seen.is_managed or (readers := decide_readers(seen)) is None:
         return
     old, new = seen.metadata.read_route, ReadRoute(leader_term.term, readers) if readers else ReadRoute()

@@ -194,7 +194,10 @@ class Topology:
         source, outage = first_endpoint(config, state.metadata), self.outage
         return Observation(
             config=config,
-            polls={at: replace(poll, outdated=poll.at < changed_at.get(at, 0.0)) for at, poll in polls.items()},
+            polls={
+                at: replace(poll, outdated=True) if poll.at < changed_at.get(at, 0.0) else poll
+                for at, poll in polls.items()
+            },
             state=state,
             source=source,
             reader=self._ingest.status(),
@@ -209,6 +212,10 @@ class Topology:
     def poll_now(self, endpoint: Address) -> None:
         if (monitor := self._monitor) is not None:
             monitor.poll_now(endpoint)
+
+    def poll_briefly(self, endpoints: Collection[Address]) -> None:
+        if (monitor := self._monitor) is not None:
+            monitor.poll_briefly(endpoints)
 
     def identified_ip(self, server: Address) -> str | None:
         """Return the IP address at which the last poll found `server` to be the source with its history, or the target

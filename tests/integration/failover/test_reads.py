@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 
 import pymysql
 import pytest
-from integration.failover.test_drain import drain, wait_for_writes
+from integration.failover.test_drain import drain, session, wait_for_writes
 from integration.failover.test_reload import reload, write
 from support.commands import kingbus
 from support.failover.hook import run_hook
@@ -14,8 +14,9 @@ from support.failover.testbed import MARIADB, MYSQL, CommandRefused
 from support.servers.repeating import repeating
 from support.tools import haproxy
 
+from kingbus_node.dbserver.managed.change_check import ChangeCheck
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
-from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from kingbus_node.jobs.cluster_files.setup.haproxy import configuration
@@ -30,10 +31,10 @@ class Reader:
 
     def read(self):
         try:
-            session = pymysql.connect(
+            client = pymysql.connect(
                 host="127.0.0.1", port=self.port, user=APPLICATION, read_timeout=10, ssl_disabled=True
             )
-            with session, session.cursor() as cursor:
+            with client, client.cursor() as cursor:
                 cursor.execute("SELECT @@port")
                 self.reached.append(cursor.fetchone()[0])
         except (pymysql.MySQLError, OSError):
@@ -105,11 +106,14 @@ def test_reads_avoid_a_replica_that_is_behind_or_comes_back_empty(begin, pool, r
 @pytest.mark.long
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_reads_follow_stops_drains_an_election_and_a_failover(begin, release, tmp_path):
-    stage = begin(release, servers=3)
-    source, read_replica, candidate = stage.servers
-    configure(stage, read_replicas=[stage.name(read_replica)], candidates=[stage.name(candidate)])
+    stage = begin(release, servers=4)  # so many that the read replica is polled briefly
+    source, read_replica, candidate, lost = stage.servers
+    configure(stage, read_replicas=[stage.name(read_replica), stage.name(lost)], candidates=[stage.name(candidate)])
     with applications(stage, tmp_path) as reader:
+        reader.wait_for(read_replica, candidate, lost)
+        lost.kill()
         reader.wait_for(read_replica, candidate)
+        assert stage.view()["protected"]["state"] == "protected"
         with pytest.raises(CommandRefused, match="reads only"):
             stage.promote(read_replica, accept_loss=True)
 
@@ -135,3 +139,33 @@ def test_reads_follow_stops_drains_an_election_and_a_failover(begin, release, tm
         source.kill()
         assert stage.promote()["to"] == stage.name(candidate)
         reader.wait_for(read_replica)
+
+
+@pytest.mark.parametrize(
+    "release", [MARIADB, *(pytest.param(one, marks=pytest.mark.long) for one in (MYSQL, "mysql-9.7", "mariadb-11.8"))]
+)
+def test_brief_poll_notices_what_ends_reads_but_not_applied_transactions(pool, release):
+    source, replica = pool.server(release), pool.server(release)
+    replicate(replica, Upstream(source.port))
+    source.sql("CREATE DATABASE shop")
+    wait_caught_up(source, replica)
+    with session(replica) as poller, closing(replica.connect()) as dba:
+        check = ChangeCheck(poller)
+        source.sql("CREATE TABLE shop.t (a INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)")
+        wait_caught_up(source, replica)
+        assert not check.has_changed()
+        for statements in (
+            ["CREATE DATABASE kingbus_differs"],
+            ["DO GET_LOCK('kingbus_provision', 0)"],
+            ["SET GLOBAL read_only = NOT @@read_only"],
+            ["SET GLOBAL init_slave = '/* kingbus: drained */'"],
+            ["STOP REPLICA SQL_THREAD", "START REPLICA SQL_THREAD"],
+            ["STOP REPLICA SQL_THREAD"],
+        ):
+            check = ChangeCheck(poller)
+            for statement in statements:
+                dba.query(statement)
+            wait_until(check.has_changed, 30, f"{statements} to show")
+        check = ChangeCheck(poller)
+        source.kill()
+        wait_until(check.has_changed, 60, "the lost connection to show")

@@ -30,9 +30,10 @@ from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.drain import drain_target
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, server_health
-from kingbus_node.failover.read_decisions import decide_readers
+from kingbus_node.failover.read_decisions import briefly_polled, decide_readers
 from kingbus_node.failover.state import current_routes
 from kingbus_node.store.metadata import Metadata, Promotion, ReadRoute, ReadServer
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
 READERS = {str(DB2): ReadServer(f"uuid:{UUID2}", MYSQL.boot, "192.0.2.2")}
@@ -125,6 +126,16 @@ def test_read_replica_takes_reads_but_is_not_promoted_and_does_not_protect():
     for target in (None, DB2):
         with pytest.raises(CommandRejected, match="reads only"):
             requested_target(seen, target, accept_loss=True)
+
+
+def test_protection_never_rests_on_a_replica_that_is_polled_briefly():
+    polls = {Address(f"db{n}", 3306): polled(identity=ServerIdentity(n, f"{UUID2[:-1]}{n}")) for n in (2, 3, 4, 5)}
+    db2, db3, db4, _not_routed = polls
+    route = Metadata.read_route.to(ReadRoute(3, {str(at): READERS[str(DB2)] for at in (db2, db3, db4)}))
+    seen = observation({DB1: source_status(), **polls}, metadata=route)
+    assert briefly_polled(seen) == [db3, db4]
+    assert briefly_polled(seen.with_poll(db2, polled(backup="runs a backup"))) == [db2, db4]
+    assert briefly_polled(seen.with_poll(DB1, LastPoll(error="lost"))) == []
 
 
 def lag_of(meter, applied):

@@ -63,7 +63,7 @@ def poll_server(
     """Read a server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
     dialect = server.dialect
     refuse_member(read_group(server))  # it may have joined since the login
-    variables = read_variables(server, (*_POLLED_VARIABLES, *dialect.required_for_failover))
+    variables = read_polled_variables(server)
     status = read_status(server, ("threads_connected", "uptime", *SEMI_SYNC_STATUS))
     access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
@@ -110,6 +110,10 @@ def poll_server(
         unfinished=has_unfinished_work(server),
         marks=read_marks(server),  # second, because a command sets them before it finishes
     )
+
+
+def read_polled_variables(server: Queries) -> Variables:
+    return read_variables(server, (*_POLLED_VARIABLES, *server.dialect.required_for_failover))
 
 
 def read_upstream(server: Queries) -> Upstream | None:
