@@ -85,6 +85,8 @@ def test_outdated_manifest_cannot_undo_a_change_of_candidates(namespace: Namespa
     assert "would undo `kubectl kingbus candidates`" in namespace.rejection(retired)
     namespace.update(manifest("db3", "db4", revision=2, after="20s"))
     assert dig(namespace.update(manifest(revision=3)), "spec", "source", "failover", "rejoin") == "Manual"
+    namespace.update(manifest(revision=4, readReplicas=[{"host": "db5"}]))
+    assert "To change readReplicas" in namespace.rejection(manifest(revision=3))
 
 
 def test_revision_of_users_allows_other_changes_of_a_cluster_without_users(namespace: Namespace) -> None:

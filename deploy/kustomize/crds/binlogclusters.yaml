@@ -580,6 +580,11 @@ spec:
                     - rule: '!has(self.maxReadLag) || self.maxReadLag.matches(''[1-9]'')'
                       message: source.failover.maxReadLag must be at least 1s
                       fieldPath: .maxReadLag
+                    - rule: '!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || (has(self.readReplicas)
+                        ? has(oldSelf.readReplicas) && self.readReplicas == oldSelf.readReplicas : !has(oldSelf.readReplicas))'
+                      message: 'this would undo `kubectl kingbus candidates`: copy source.failover from `kubectl get blc -o
+                        yaml`. To change readReplicas, also raise failover.revision'
+                      fieldPath: .readReplicas
                     default:
                       mode: 'Off'
                       candidates: []
@@ -590,9 +595,7 @@ spec:
                 - credentialsSecretRef
                 x-kubernetes-validations:
                 - rule: '!has(oldSelf.failover.revision) || (has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision)
-                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates &&
-                    (has(self.failover.readReplicas) ? has(oldSelf.failover.readReplicas) && self.failover.readReplicas ==
-                    oldSelf.failover.readReplicas : !has(oldSelf.failover.readReplicas)))'
+                    || (self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)'
                   message: 'this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and source.publicKeys
                     from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision'
                   fieldPath: .failover

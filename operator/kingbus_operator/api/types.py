@@ -359,6 +359,14 @@ class Failover(Model):
             "source.failover.maxReadLag must be at least 1s",
             "maxReadLag",
         ),
+        Rule(
+            "!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || "
+            "(has(self.readReplicas) ? has(oldSelf.readReplicas) && self.readReplicas == oldSelf.readReplicas "
+            ": !has(oldSelf.readReplicas))",
+            "this would undo `kubectl kingbus candidates`: copy source.failover from `kubectl get blc -o yaml`. To "
+            "change readReplicas, also raise failover.revision",
+            "readReplicas",
+        ),
     )
 
     mode: FailoverMode = Field(
@@ -437,9 +445,7 @@ class Source(Model):
         Rule(
             "!has(oldSelf.failover.revision) || "
             "(has(self.failover.revision) && self.failover.revision > oldSelf.failover.revision) || "
-            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates && "
-            "(has(self.failover.readReplicas) ? has(oldSelf.failover.readReplicas) && "
-            "self.failover.readReplicas == oldSelf.failover.readReplicas : !has(oldSelf.failover.readReplicas)))",
+            "(self.endpoints == oldSelf.endpoints && self.failover.candidates == oldSelf.failover.candidates)",
             "this would undo `kubectl kingbus candidates`: copy source.endpoints, source.failover and "
             "source.publicKeys from `kubectl get blc -o yaml`. To change the servers, also raise failover.revision",
             "failover",
