@@ -11,12 +11,13 @@ from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.copies import inputs
 from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.store.state import LogState
 
 
 @pytest.fixture
 def choose(monkeypatch):
     """Return a function of the archive's URL on the nodes, and of the settings in the cluster's files."""
-    monkeypatch.setattr(inputs, "open_archive", lambda settings, _name: settings)
+    monkeypatch.setattr(inputs, "open_archive", lambda settings, *_: settings)
     monkeypatch.setattr(inputs, "free_large_buffers", lambda: None)
 
     def choose(url, own):
@@ -24,7 +25,7 @@ def choose(monkeypatch):
             client=SimpleNamespace(archive=lambda: ArchiveStatus(url)),
             cluster=SimpleNamespace(archive_config=lambda: own and SimpleNamespace(archive=own)),
         )
-        return inputs.open_backups(context, SimpleNamespace(source="db1:3306"), FillOptions())
+        return inputs.open_backups(context, SimpleNamespace(source="db1:3306", state=LogState()), FillOptions())
 
     return choose
 
