@@ -227,6 +227,8 @@ def subject(action: Action) -> str:
             return f"{action.kind} {action.name}"
         case DeleteBackupJob() | StartFill():
             return f"Job {action.job}"
+        case EmptyReadService():
+            return f"EndpointSlice {action.name}"
         case MarkVolume() | OwnVolume() | ExpandVolume() | ReplaceVolume():
             return f"PersistentVolumeClaim {action.claim}"
         case SetSource() | SwitchSource():
