@@ -30,6 +30,8 @@ def restore(stage: Sandbox, port: int, until: str, option_file: str) -> None:
     options = dict(item.split("=") for item in container["args"][1:]) | edited
     container["args"][1:] = map("=".join, options.items())
     stage.secret("orders-restore", **{"my.cnf": option_file})
+    settings = dig(stage.get("configmap", "orders-config"), "data", "kingbus.yaml")
+    kubectl("create", "configmap", "orders-restore", "-n", stage.namespace, f"--from-literal=kingbus.yaml={settings}")
     kubectl("apply", "-n", stage.namespace, "-f", "-", text=json.dumps(pod))
     ends = {"Succeeded", "Failed"}
     phase = stage.wait(lambda: {dig(stage.get("pod", "orders-restore"), "status", "phase")} & ends, "the restore")

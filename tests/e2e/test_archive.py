@@ -32,7 +32,7 @@ SECTION = RECOVERY, "### All volumes are lost"
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[ObjectStore]:
-    store = ObjectStore(tmp_path / "store").start()
+    store = ObjectStore(tmp_path / "store").start().with_bucket()
     yield store
     store.stop()
 

@@ -21,8 +21,6 @@ from support.servers.repeating import repeating
 from e2e.helpers import Machine, Sandbox, create_namespace, environment, kubectl
 from e2e.shop import SCHEMA
 from e2e.test_week import Week
-from kingbus_node.archive.bucket import Bucket
-from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.workload.ledger import TABLE
 from kingbus_operator.planning.observed import dig
 
@@ -63,9 +61,8 @@ class Reader:
 @pytest.fixture
 def example(empty: Sandbox, image: str, tmp_path: Path) -> Iterator[Week]:
     """A copy of the example whose manifests have an archive. The bucket is outside the namespace."""
-    store = ObjectStore(tmp_path / "store").start()
+    store = ObjectStore(tmp_path / "store").start().with_bucket()
     try:
-        Bucket(ArchiveSettings.model_validate(store.settings())).probe()  # this store creates it on a write
         example, address = Week(empty, tmp_path, image, store), environment("E2E_ADDRESS")
         credentials = {"credentials": Path(str(store.settings()["credentials_file"])).read_text()}
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "bucket"}, "stringData": credentials}

@@ -54,7 +54,9 @@ def test_upgrade_from_previous_release(former: None, stage: Sandbox, image: str)
     kubectl("delete", "secret", "orders-source", "-n", stage.namespace)
     stage.secret("orders-source", username=REPLICATION_USER, password=REPLICATION_PASSWORD)  # it has no publicKey
     access = {"usersSecretRef": {"name": "orders-replicas"}}  # and no access.users
-    stage.apply(with_field(stage.manifest(), "spec.access", access))
+    manifest = with_field(stage.manifest(), "spec.access", access)
+    del manifest["spec"]["bootstrap"]  # and no such field
+    stage.apply(manifest)
     stage.wait_settled(3)
     stage.add_replica()
     stage.workload.everything()

@@ -12,6 +12,8 @@ import urllib.request
 import weakref
 from pathlib import Path
 
+from kingbus_node.archive.bucket import Bucket
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from support.tools import from_conda
@@ -68,6 +70,11 @@ class ObjectStore:
         wait_until(
             self._responds, 60, "the object store to answer", found=lambda: (self._directory / "log").read_text()[-999:]
         )
+        return self
+
+    def with_bucket(self) -> ObjectStore:
+        """Create the bucket of `settings`, for a cluster that lists it before it writes."""
+        Bucket(ArchiveSettings.model_validate(self.settings())).probe()
         return self
 
     def _responds(self) -> bool:
