@@ -85,7 +85,7 @@ def plan_fill(inputs: Inputs, fill: AutoFill, job: JobView | None, leader: NodeV
     server = min(wanted, key=lambda at: attempts.get(at, _Attempt()).due)
     last = attempts.get(server, _Attempt())
     if leader.source.state != "connected":
-        return FillPlan(False, "Waiting", f"{server} will be filled once the cluster is connected to a source")
+        return FillPlan(False, "Waiting", f"{server} may be empty, but the cluster has no source to fill it from")
     if now.timestamp() < last.due:
         if not last.failures:
             return FillPlan(False, "Filling", f"{server} has been filled: waiting for the leader to see that")
