@@ -5,6 +5,7 @@ from __future__ import annotations
 from kingbus_operator.api.types import Json
 
 UUID = "3E11FA47-71CA-11E1-9E33-C80AA9429562"
+FILL = {"credentialsSecretRef": {"name": "mysql"}, "toolImage": "mysql"}
 SOURCE: Json = {"endpoints": [{"host": "a"}], "credentialsSecretRef": {"name": "b"}}
 
 
@@ -40,6 +41,12 @@ INVALID_CREATES: list[tuple[str, object, str]] = [
             "storage": {"size": "50Gi"},
         },
         "queryAs must not use the Secret of the replication account or of the failover admin account",
+    ),
+    ("spec.source.failover", {"autoFill": FILL}, "give the servers certificates from a CA"),
+    (
+        "spec",
+        {"source": {**SOURCE, "getPublicKey": True, "failover": {"autoFill": FILL}}, "storage": {"size": "50Gi"}},
+        "autoFill needs a user with which a filled server replicates",
     ),
     ("spec.source.failover", {"maxReadLag": "0s"}, "maxReadLag must be at least 1s"),
     ("spec.source.failover", {"stalledAfter": "0m4s"}, "stalledAfter must be at least 5s"),
