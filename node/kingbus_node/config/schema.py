@@ -223,6 +223,10 @@ class SourceSettings(_Section):
         """The managed servers: the source, the candidates and the read replicas."""
         return tuple(dict.fromkeys((*self.endpoints, *self.failover.candidates, *self.failover.read_replicas)))
 
+    def for_listed_servers(self) -> SourceSettings:
+        """Return the settings for a login to one of `servers`, which may get the password if TLS proves its name."""
+        return self.model_copy(update={"get_public_key": self.get_public_key or self.tls.mode == "verify-identity"})
+
 
 class Retention(_Section):
     """Limits beyond which old segments are purged. None means no limit."""

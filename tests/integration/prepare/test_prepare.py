@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import hashlib
 import json
 import re
@@ -21,12 +22,14 @@ from kingbus_node.cli import main
 from kingbus_node.cli.prepare import WORK_LEFT
 from kingbus_node.config.loader import load
 from kingbus_node.dbserver.client.auth_plugins import pinned_keys
+from kingbus_node.dbserver.dba.login import ROUTE
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.util.addresses import Address
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
 KILLED = 137
@@ -360,7 +363,13 @@ def test_new_cluster_is_as_strict_about_tls_as_the_option_file(pool, release):
         assert files() == before
         Path("cluster/kingbus.yaml").unlink()
 
+    source.sql("FLUSH LOCAL PRIVILEGES")  # MySQL then asks for the password itself, as after a restart
     prepared("VERIFY_IDENTITY", "--kubernetes orders")
+    forward = Address("127.0.0.2", pool.proxy(source.port, "127.0.0.2").port)  # which the certificate does not name
+    plugin = contextvars.copy_context()
+    plugin.run(ROUTE.set, lambda _: forward)
+    plugin.run(prepared, "VERIFY_CA")
+    source.sql("FLUSH LOCAL PRIVILEGES")
     assert not any(b"PRIVATE KEY" in content for content, _ in files().values())
     tls = yaml.safe_load(Path("cluster/kubernetes/binlogcluster.yaml").read_text())["spec"]["source"]["tls"]
     secrets = yaml.safe_load_all(Path("cluster/kubernetes/secrets.yaml").read_text())

@@ -27,7 +27,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.option_file import Option, format_client_options, read_client_options
 from kingbus_node.dbserver.errors import ER_ACCESS_DENIED_NO_PASSWORD, ER_HOST_NOT_PRIVILEGED, UNKNOWN_LOGIN, Refused
 from kingbus_node.dbserver.facts.sessions import tag_sql
-from kingbus_node.util.addresses import Address
+from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.memory_file import secret_file
 from kingbus_node.util.wakeup import Wakeup
 
@@ -143,6 +143,11 @@ class Login:
             connection.close()
             raise
         return connection
+
+    def route_by_name(self, address: Address) -> Address:
+        """Return where this machine reaches a server, for a connection that checks its certificate as a node would."""
+        routed = self.route(address)
+        return address if routed == address else PinnedAddress(address.host, routed.port, routed.host)
 
     def _log_in(self, address: Address) -> ServerConnection:
         settings = SourceSettings(

@@ -165,7 +165,7 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
 def _take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
     """Like `probe_source`, for the files that ``source prepare`` has written. Also raises ConfigError."""
     document, config = read_configuration(directory)
-    with check.log_in(config.source.endpoints[0], config.source) as connection:
+    with check.log_in(config.source.endpoints[0], config.source.for_listed_servers()) as connection:
         info = check.check_source(connection, config.source)
     prepared = ClusterFiles(directory)
     written = {name: (directory / name).read_bytes() for name in prepared.named("")}  # it may hold other things

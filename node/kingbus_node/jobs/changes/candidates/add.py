@@ -184,6 +184,8 @@ class _Addition:
 
     def _inspect(self) -> _Contents:
         cluster = read_cluster(self._client)
+        if cluster.state.metadata.awaits_source:
+            raise OperationError(f"the cluster has no source yet. {self._client.archive().choices}", Reason.BUSY)
         if self._server == cluster.source:  # `prepare` knows it under any other name
             raise OperationError(
                 f"{self._server} is the source. Name a replica or an empty server. If the source has lost its data, "

@@ -65,17 +65,17 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
 
 
 def _verifying_login(request: FillRequest) -> Login:
-    settings, files = request.settings, request.login
+    settings, files = request.settings.for_listed_servers(), request.login
     if request.server not in settings.servers:
         raise OperationError(f"{request.server} is not listed in source.failover", Reason.SETTINGS)
     # A pinned key is not enough: a server can accept a login without proving that it has the key.
-    if not (settings.get_public_key or settings.tls.mode == "verify-identity"):
+    if not settings.get_public_key:
         raise OperationError(
             f"the identity of {request.server} cannot be verified. Give the servers certificates from a CA, and set "
             "source.tls.mode to VerifyIdentity",
             Reason.SETTINGS,
         )
-    own = {"user_file": files / "username", "password_file": files / "password", "get_public_key": True}
+    own = {"user_file": files / "username", "password_file": files / "password"}
     return Login.of_node(settings.model_copy(update=own))
 
 

@@ -425,8 +425,8 @@ class _Preparation:
     def _check(self, server: ServerPlan, reader: NodeAccount, admin: NodeAccount | None) -> None:
         """Log in as the nodes will, and add what their checks find to the server's work."""
         self._observer.step(f"Check {server.address} as the nodes will")
-        route = server.session.login.route
-        settings = self._files.config.source
+        route = server.session.login.route_by_name
+        settings = self._files.config.source.for_listed_servers()
         # The checks would only repeat what is left to do.
         gtid_mode = read_variable(server.session, "gtid_mode")  # this run may have changed it
         lacks_gtids = admin is not None and gtid_mode not in (None, "ON")
