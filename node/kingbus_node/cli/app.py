@@ -21,7 +21,7 @@ from kingbus_node.util.system import is_linux, needs_linux
 
 _MODULES: Final = {
     "archive": "archive",
-    "backup": "backup",
+    "backup": "backup.commands",
     "binlogs": "binlogs.commands",
     "candidates": "candidates",
     "certs": "certs",

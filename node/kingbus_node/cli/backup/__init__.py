@@ -1,0 +1,1 @@
+"""``kingbus backup`` and its subcommands."""

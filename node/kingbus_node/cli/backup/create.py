@@ -1,0 +1,151 @@
+"""``kingbus backup create``: stores a dump, a clone or the output of a command."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from kingbus_node.cli.backup.shared import manifest_fields, running
+from kingbus_node.cli.client import with_client
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.fill_options import connections_option
+from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.options import (
+    Duration,
+    ServerAddress,
+    all_of,
+    archive_option,
+    defaults_file_option,
+    node_file_option,
+)
+from kingbus_node.cli.output import Format, output_option, print_result, printable, seconds, size
+from kingbus_node.cli.spinner import waiting
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.units import UnitError, format_size, parse_size
+
+if TYPE_CHECKING:
+    from kingbus_node.jobs.recovery.backup.create import BackupRequest
+
+_MIN_RATE: Final = 1_000_000  # below it, the pause after one part would hold up the donor for too long
+
+
+def _parse_rate(_context: click.Context, _option: click.Parameter, text: str | None) -> int:
+    if text is None:
+        return 0
+    try:
+        rate = parse_size(text.removesuffix("/s"))
+    except UnitError as error:
+        raise click.BadParameter(str(error)) from error
+    if rate < _MIN_RATE:
+        raise click.BadParameter(f"expected at least {format_size(_MIN_RATE)}")
+    return rate
+
+
+method_options = all_of(
+    click.option(
+        "--method",
+        type=click.Choice(["dump", "clone"]),
+        default="dump",
+        show_default=True,
+        help="`clone` stores MySQL's files. It is faster, but only Kingbus restores it, into the same MySQL series.",
+    ),
+    click.option(
+        "--max-rate",
+        metavar="SIZE",
+        callback=_parse_rate,
+        help="The most that a clone reads of the server's files in a second, such as 100MiB. By default, no limit.",
+    ),
+)
+from_option = click.option(
+    "--from",
+    "address",
+    type=ServerAddress(),
+    help="The server to back up. By default, a replica of the cluster that has caught up, or else the source.",
+)
+
+
+@click.command()
+@from_option
+@method_options
+@click.option(
+    "--command",
+    metavar="COMMAND",
+    help="Store the standard output of this bash command instead of a dump: a backup of --from by any tool.",
+)
+@click.option(
+    "--if-older-than",
+    "period",
+    type=Duration(),
+    help="Do nothing unless the newest usable backup of this method is about this old, such as 7d.",
+)
+@connections_option
+@defaults_file_option
+@node_file_option
+@archive_option
+@output_option
+@with_client
+@with_job
+def create(
+    job: JobOptions,
+    address: Address | None,
+    method: str,
+    max_rate: int,
+    command: str | None,
+    period: float | None,
+    connections: int,
+    form: Format,
+) -> None:
+    """Dump a server into the archive, with the fingerprints of its tables.
+
+    Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL on
+    one of its objects, or a write to a table outside InnoDB, stops the command.
+
+    With --method clone, it stores what MySQL's clone plugin sends instead. DDL can go on, but all tables must be
+    InnoDB.
+
+    With --from, no running cluster is needed.
+    """
+    run_create(job, backup_request(address, method, max_rate, command, connections), form, period)
+
+
+def backup_request(
+    address: Address | None, method: str, max_rate: int, command: str | None, connections: int
+) -> BackupRequest:
+    if address is None and command is not None:
+        raise click.UsageError("--command needs --from, with the server that it backs up")
+    if command is not None and connections:
+        raise click.UsageError("--connections is for a dump, so it excludes --command")
+    if method == "clone" and (command is not None or connections):
+        raise click.UsageError("--method clone excludes --command and --connections")
+    if max_rate and method != "clone":
+        raise click.UsageError("--max-rate needs --method clone")
+    with needs_node_extra():
+        from kingbus_node.jobs.recovery.backup.create import BackupRequest
+    return BackupRequest(address, command, connections, method == "clone", max_rate)
+
+
+def run_create(job: JobOptions, request: BackupRequest, form: Format, period: float | None = None) -> None:
+    if period is not None:
+        with running(job) as context:
+            from kingbus_node.jobs.recovery.backup.first_upload import await_archive
+            from kingbus_node.jobs.recovery.backup.schedule import recent_backup
+
+            recent = recent_backup(await_archive(context, request.server), request, period)
+        if recent is not None:
+            print_result(
+                manifest_fields(recent), form, f"No {recent.kind} backup is due: {recent.id} is recent enough."
+            )
+            return
+    with running(job) as context, waiting(f"Backing up {request.server or 'a server'}") as update:
+        from kingbus_node.jobs.recovery.backup.create import create_backup
+
+        result = create_backup(context, request, lambda server, done: update(f"Backing up {server}: {size(done)}"))
+    made = result.backup
+    for warning in result.warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
+    message = (
+        f"Created backup {made.id} of {made.server} in {seconds(made.finished - made.started)}: {size(made.bytes)}, "
+        f"{size(made.stored_bytes)} in the archive, at {made.position or made.gtids_after or 'no transaction'}"
+    )
+    print_result(manifest_fields(made), form, printable(message))

@@ -1,0 +1,70 @@
+"""``kingbus backup prune``: deletes old backups, and the binlogs that only they needed."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from kingbus_node.cli.backup.shared import running
+from kingbus_node.cli.client import with_client
+from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.options import all_of, archive_option, node_file_option
+from kingbus_node.cli.output import Format, counted, output_option, print_result, printable
+
+if TYPE_CHECKING:
+    from kingbus_node.jobs.recovery.backup.expiry import Expiry
+
+prune_options = all_of(
+    click.option(
+        "--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep."
+    ),
+    click.option(
+        "--binlogs", is_flag=True, help="Also delete the archived binlogs that no kept backup and no reader needs."
+    ),
+)
+
+
+@click.command()
+@prune_options
+@click.option("--dry-run", is_flag=True, help="Print what would be deleted, and delete nothing.")
+@node_file_option
+@archive_option
+@output_option
+@with_client
+@with_job
+def prune(job: JobOptions, keep: int, binlogs: bool, form: Format) -> None:
+    """Delete all but the newest backups, and never the last usable one.
+
+    Only usable backups count towards --keep. It also deletes what killed runs of `create` left more than a day ago.
+
+    Only --binlogs needs the running cluster, which knows the replicas and CDC tools. If the command cannot tell which
+    binlogs are needed, it deletes none, and exits with 1.
+    """
+    run_prune(job, keep, form, binlogs=binlogs)
+
+
+def run_prune(job: JobOptions, keep: int, form: Format, *, binlogs: bool) -> None:
+    verb = "Would delete" if job.dry_run else "Deleted"
+    with running(job) as context:
+        from kingbus_node.jobs.recovery.backup.prune import prune_backups
+
+        result = prune_backups(
+            context, keep, lambda what: click.echo(f"{verb} {what}", err=form != "table"), binlogs=binlogs
+        )
+    advice = "" if result.usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
+    message = f"Backups kept: {result.kept}, usable: {result.usable}.{advice}"
+    if result.binlogs is not None and result.binlogs.problem is None:
+        message += f"\n{printable(_describe_expiry(result.binlogs, verb))}"
+    fields = {name: value for name, value in asdict(result).items() if value is not None}
+    print_result({**fields, "dry_run": job.dry_run}, form, message)
+    if result.binlogs is not None and result.binlogs.problem is not None:
+        raise click.ClickException(printable(f"no binlogs were deleted: {result.binlogs.problem}"))
+
+
+def _describe_expiry(expiry: Expiry, verb: str) -> str:
+    if not expiry.objects:
+        return f"All binlogs are kept, for {expiry.kept_for}."
+    objects = counted(expiry.objects, "object")
+    return f"{verb} the binlogs before {expiry.before} ({objects}). The rest are kept for {expiry.kept_for}."

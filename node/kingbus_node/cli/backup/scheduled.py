@@ -1,0 +1,86 @@
+"""``kingbus backup scheduled``: the nightly run of kingbus-backup.timer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import click
+
+from kingbus_node.cli.backup.create import backup_request, from_option, method_options, run_create
+from kingbus_node.cli.backup.prune import prune_options, run_prune
+from kingbus_node.cli.backup.shared import running
+from kingbus_node.cli.fill_options import connections_option
+from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.options import FILE, Duration, defaults_file_option
+from kingbus_node.cli.output import printable
+from kingbus_node.util.addresses import Address
+
+
+@click.command()
+@click.option("--config", required=True, metavar="FILE", type=FILE, help="The configuration of this host's node.")
+@defaults_file_option
+@from_option
+@method_options
+@click.option(
+    "--dump-every", type=Duration(), help="After a clone, also take a dump if the newest is this old, such as 7d."
+)
+@connections_option
+@prune_options
+@click.option(
+    "--verify-candidates",
+    is_flag=True,
+    help="Afterwards, run `kingbus candidates verify`, even if the backup has failed. A difference fails this command.",
+)
+@with_job
+def scheduled(
+    job: JobOptions,
+    address: Address | None,
+    method: str,
+    max_rate: int,
+    dump_every: float | None,
+    connections: int,
+    keep: int,
+    binlogs: bool,
+    verify_candidates: bool,
+) -> None:
+    """Run `create` and then `prune`, if this host's node is the leader.
+
+    kingbus-backup.timer runs it on all hosts at the same moment, so the cluster gets one backup.
+    """
+    if dump_every is not None and method != "clone":
+        raise click.UsageError("--dump-every needs --method clone")
+    request = backup_request(address, method, max_rate, None, connections if dump_every is None else 0)
+    with running(job):
+        from kingbus_node.cli.candidates_verify import compare_candidates
+        from kingbus_node.config.loader import load
+        from kingbus_node.dbserver.dba.errors import OperationError, Reason
+        from kingbus_node.jobs.recovery.backup.schedule import find_archive, find_leader, own_client
+
+        assert job.config is not None
+        config = load(job.config)
+        client = own_client(config)
+        if (leader := find_leader(client)) != config.node.name:
+            click.echo(printable(f"The leader is {leader}, whose host takes the backup."))
+            return
+        job = replace(job, client=client, archive=find_archive(client))
+
+    def attempt(step: Callable[[JobOptions], None]) -> bool:
+        """Return whether a step has succeeded. No step may starve the others by failing every night."""
+        try:
+            step(replace(job, client=own_client(config)))  # the token may be new by now
+        except click.ClickException as error:
+            if isinstance(error.__cause__, OperationError) and error.__cause__.reason is Reason.INTERRUPTED:
+                raise
+            error.show()
+            return False
+        return True
+
+    succeeded = attempt(lambda step: run_create(step, request, "table"))
+    if dump_every is not None:
+        dump = backup_request(address, "dump", 0, None, connections)
+        succeeded &= attempt(lambda step: run_create(step, dump, "table", dump_every))
+    if succeeded or dump_every is not None:
+        succeeded &= attempt(lambda step: run_prune(step, keep, "table", binlogs=binlogs))
+    code = compare_candidates(replace(job, client=own_client(config)), "table") if verify_candidates else 0
+    raise click.exceptions.Exit(code if succeeded else 1)
