@@ -1,4 +1,4 @@
-# Two MySQL servers with default settings, as a user has them before following the README.
+# Two MySQL servers with default settings, as a user has them before adding failover.
 apiVersion: v1
 kind: Service
 metadata: {name: mysql}

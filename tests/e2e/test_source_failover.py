@@ -1,4 +1,4 @@
-"""The README's path on Kubernetes, and what an application that writes through `<name>-source` then survives."""
+"""Failover for an existing StatefulSet, and what an application that writes through `<name>-source` then survives."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from e2e.helpers import KubectlError, Machine, Release, Sandbox, drained
 from e2e.shop import SCHEMA, Application, Shop
 from kingbus_operator.planning.observed import dig
 
-README = "README.md", "## On Kubernetes"
+RECIPE = "docs/tasks/kubernetes-protect-a-statefulset.md", "## Run it"
 
 
 @pytest.fixture
 def shop(empty: Sandbox, release: Release, image: str, tmp_path: Path) -> Iterator[Shop]:
-    """The operator is not installed, because the README does that."""
+    """The operator is not installed, because the recipe does that."""
     release.uninstall()
     try:
         yield Shop(empty, tmp_path).start()
@@ -32,9 +32,9 @@ def shop(empty: Sandbox, release: Release, image: str, tmp_path: Path) -> Iterat
 
 
 @pytest.mark.timeout(1500)
-def test_readme_cluster_heals_after_a_crash_and_a_drain(shop: Shop, image: str, machine: Machine, capsys) -> None:
+def test_documented_cluster_heals_after_a_crash_and_a_drain(shop: Shop, image: str, machine: Machine, capsys) -> None:
     shop.sql("mysql-0", *SCHEMA)
-    follow_readme(shop, image)
+    follow_recipe(shop, image)
     application = Application(shop.stage)
 
     with application.ledger as ledger:
@@ -57,13 +57,13 @@ def test_readme_cluster_heals_after_a_crash_and_a_drain(shop: Shop, image: str, 
     restart_behind_a_service_that_hides_fenced_servers(shop, source)
 
 
-def follow_readme(shop: Shop, image: str) -> None:
-    (commands,) = blocks(*README)
+def follow_recipe(shop: Shop, image: str) -> None:
+    (commands,) = blocks(*RECIPE)
     build, commands = commands.split("\n", 1)
     assert build.startswith("docker build")  # `make e2e` has built the image, and given it to the nodes
     repository, _, tag = image.rpartition(":")
     shop.shell.run(commands.replace("registry.example.com/kingbus", f"{repository},image.tag={tag}"))
-    (shown,) = blocks(*README, "yaml")
+    (shown,) = blocks(*RECIPE, "yaml")
     assert yaml.safe_load((shop.directory / "cluster/kubernetes/binlogcluster.yaml").read_text()) == yaml.safe_load(
         shown
     )

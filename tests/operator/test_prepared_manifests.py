@@ -29,6 +29,7 @@ from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import node_config
 
 TUTORIAL = "docs/tasks/kubernetes-set-up-a-cluster.md", "## 1. Create a cluster"
+FAILOVER = "docs/tasks/kubernetes-protect-a-statefulset.md", "## Run it"
 MANIFEST = "cluster/kubernetes/binlogcluster.yaml"
 
 
@@ -61,7 +62,7 @@ def test_prepared_secrets_and_binlogcluster_are_valid(namespace: Namespace, pool
     written = (tmp_path / MANIFEST).read_text()
     for name, server in (("mysql-0", source), ("mysql-1", candidate)):
         written = written.replace(f"127.0.0.1, port: {server.port}}}", f"{name}.mysql, port: 3306}}")
-    assert [yaml.safe_load(written)] == [*map(yaml.safe_load, blocks("README.md", "## On Kubernetes", "yaml"))]
+    assert [yaml.safe_load(written)] == [*map(yaml.safe_load, blocks(*FAILOVER, "yaml"))]
 
     monkeypatch.setattr(SpecRollout, "_is_in_effect", lambda *_: True)  # there are no pods; tests/e2e has them
     add_user_and_change_password(shell, tmp_path)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import textwrap
 from types import SimpleNamespace
 
 import pytest
@@ -38,10 +39,10 @@ def write(directory, candidate="db2:3306", nodes=(1, 2, 3)):
     return write_configuration(ClusterFiles(directory))
 
 
-def test_manual_shows_the_written_file_without_its_comments(tmp_path):
+def test_new_file_has_the_manuals_installation_commands_and_needs_no_update(tmp_path):
     assert write(tmp_path)
-    (shown,) = blocks("docs/reference/haproxy.md", "## The file", "haproxy")
-    assert re.sub(r" *#.*\n", "", (tmp_path / "haproxy.cfg").read_text()).strip() == shown.strip()
+    (shown,) = blocks("docs/tasks/route-applications-to-the-source.md", "## Run it")
+    assert textwrap.indent(shown, "#   ") in (tmp_path / "haproxy.cfg").read_text()
     assert write(tmp_path) is None
 
 

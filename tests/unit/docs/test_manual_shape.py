@@ -1,4 +1,4 @@
-"""The manual stays readable in an editor and complete in its navigation, and the README stays short."""
+"""The manual stays readable in an editor and complete in its navigation, and the README agrees with it."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support import markdown
 from support.paths import ROOT
+from support.servers.documents import blocks
 
 DOCS = ROOT / "docs"
 MANUAL = [page for page in DOCS.rglob("*.md") if page.parent.name != "decisions"]
@@ -27,5 +28,6 @@ def test_index_lists_every_page_once() -> None:
     assert {page.partition("/")[0] for page in pages} == {"tutorials", "tasks", "explanations", "reference"}
 
 
-def test_readme_has_fewer_than_110_lines() -> None:
-    assert len((ROOT / "README.md").read_text().splitlines()) < 110
+def test_readme_starts_kubernetes_with_the_tutorials_commands() -> None:
+    (shown,) = blocks("README.md", "## Quick start on Kubernetes")
+    assert shown in "".join(blocks("docs/tutorials/kubernetes.md", "# Kingbus on Kubernetes"))

@@ -18,6 +18,14 @@ _TEMPLATE: Final = """\
 # This file routes applications to the source and the replicas of a Kingbus cluster. It needs HAProxy 2.6 or newer.
 # Kingbus updates the `server` lines and `servers=`, and keeps your other edits.
 #
+# To install the file, check it and load it, run as root:
+#   cp cluster/haproxy.cfg /etc/haproxy/haproxy.cfg
+#   cp cluster/certs/ca.crt /etc/haproxy/kingbus.crt
+#   haproxy -c -f /etc/haproxy/haproxy.cfg && systemctl reload-or-restart haproxy
+#
+# Applications write through port 3306, and can read from the replicas through port 3308. Both ports accept only local
+# connections until you change their `bind` lines. You should not need to edit anything else.
+#
 # HAProxy asks each Kingbus node five times a second which server is the source, and keeps these variables:
 #   proc.source   the server that gets the applications' connections
 #   proc.index    the log index of the answer that named it; a higher index is newer
@@ -59,11 +67,11 @@ backend source
   acl informed nbsrv(nodes) gt 0
   acl informed stopping
   use-server %[var(proc.source)] if informed !lost || { var(proc.manual) -m found }
-  # These checks go to the section below, not to the servers. They mark every server but the source as DOWN.
+  # These checks go to `listen nodes` below, not to the servers. They mark every server but the source as DOWN.
   option httpchk
   http-check send uri /keep hdr name %[srv_name]
   default-server check addr 127.0.0.1 port 8079 inter 200ms fastinter 50ms downinter 100ms rise 1
-  # With weight 0, no other server is a fallback.
+  # Weight 0 keeps HAProxy from choosing another server by itself when the source is unavailable.
   default-server weight 0 on-marked-down shutdown-sessions
 @SERVERS@
 # Applications that only read connect here. Each cluster on this host needs a port of its own.
@@ -71,6 +79,7 @@ frontend readers
   bind 127.0.0.1:3308
   tcp-request inspect-delay 1s
   tcp-request content accept if { date(0,ms),sub(proc.started) gt 500 } || { var(proc.manual) -m found } || WAIT_END
+  # Use the replicas if a node has confirmed their list in the last 10 seconds. Otherwise use the source, if allowed.
   use_backend read-replicas if { date,sub(proc.checked) le 10 } { nbsrv(read-replicas) gt 0 }
   use_backend source unless { var(proc.fallback) -m str none }
 
@@ -92,12 +101,13 @@ listen nodes
   bind 127.0.0.1:8079 thread 1
   mode http
   timeout server 3s
-  # A person's choice counts only while no node with a quorum answers.
+  # Use the server that an administrator has named only if no node with a quorum has answered for 3 seconds.
   http-request set-var(proc.source) var(proc.manual) if { date,sub(proc.heard) ge 3 }
-  # The checks of the backend `source` end the sessions of every other server.
+  # Answer the checks of the backend `source`. Every server but the source fails, which closes its sessions.
   http-request return status 503 if { path /keep } { req.hdr(name),strcmp(proc.source) -m bool }
   http-request return status 200 if { path /keep }
-  # Those of `read-replicas` look their server up in the list. As a header, its names are compared one by one.
+  # Answer the checks of the backend `read-replicas`. A server passes if it is in the list of replicas that take reads.
+  # The list is copied into a header, because HAProxy compares a header's values one by one.
   http-request set-var(txn.name) req.hdr(name)
   http-request set-header readers %[var(proc.readers)] if { path /read }
   acl reader req.hdr(readers),strcmp(txn.name) eq 0
@@ -116,7 +126,7 @@ listen nodes
   http-response set-var(proc.heard) date
   http-response unset-var(proc.manual)
   http-response unset-var(proc.tried)
-  # A missing header leaves its variable as it is.
+  # Remember which replicas take reads. If the answer lacks a header, its variable keeps its value.
   http-response set-var(proc.fallback) res.hdr(kingbus-read-fallback)
   http-response set-var(proc.readers) res.fhdr(kingbus-readers)
   http-response set-var(txn.readers) res.hdr_val(kingbus-reader-count)
