@@ -95,7 +95,11 @@ def _require_linux(command: str) -> None:
 @click.version_option(__version__, prog_name="kingbus")
 @node_options
 def main(**_node: object) -> None:
-    """Run and administer Kingbus, a binlog server between one MySQL or MariaDB source and many replicas."""
+    """Run and administer Kingbus, a binlog server between one MySQL or MariaDB source and many replicas.
+
+    A cluster of Kingbus nodes replicates from the source, stores its binlogs, and serves them to replicas. One node,
+    the leader, is connected to the source. For a command's options and an example, run `kingbus COMMAND --help`.
+    """
     limit_blas_threads()
 
 
@@ -105,7 +109,7 @@ def main(**_node: object) -> None:
     help="The node's YAML configuration file (see docs/reference/configuration.md).",
 )  # fmt: skip
 def node(path: Path) -> None:
-    """Run one node in the foreground.
+    """Run one Kingbus node in the foreground.
 
     SIGTERM and SIGINT shut it down gracefully, with exit code 0. A second signal stops it at once.
     """
@@ -119,14 +123,18 @@ def node(path: Path) -> None:
 
 @main.command()
 @click.option(
-    "--check", is_flag=True, expose_value=False, help="Has no effect: every run exits with 0 only if the data matches."
+    "--check",
+    is_flag=True,
+    expose_value=False,
+    help="Has no effect, and is accepted for older scripts. The demo always checks the data, and exits with 0 only if "
+    "it matches.",
 )
 @click.option(
     "--flavor",
     type=click.Choice(["mysql", "mariadb"]),
     default="mysql",
     show_default=True,
-    help="The source and the replica: MySQL 8.4 or MariaDB 10.11.",
+    help="The database server to run as the source and the replica: MySQL 8.4 or MariaDB 10.11.",
 )
 @click.option(
     "--seconds",
@@ -135,13 +143,17 @@ def node(path: Path) -> None:
     help="How long to write rows.  [default: 10; 4 with --failover or --restore]",
 )
 @click.option(
-    "--failover", is_flag=True, help="Also kill the source, check that no acknowledged commit is lost, and rewind it."
+    "--failover",
+    is_flag=True,
+    help="Also demonstrate a failover: kill the source, check that no acknowledged commit is lost, and bring the old "
+    "source back as a replica.",
 )
 @click.option(
     "--restore",
     "recover",
     is_flag=True,
-    help="Instead, undo a DELETE and restore a dropped table, and exit with 0 only if the data is back.",
+    help="Demonstrate recovery instead: undo a DELETE and restore a dropped table. Exit with 0 only if the data is "
+    "back.",
 )
 def demo(flavor: str, seconds: float | None, failover: bool, recover: bool) -> None:
     """Run a real source, three nodes and a replica on this machine, under a write load.

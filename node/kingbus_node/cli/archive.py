@@ -97,19 +97,23 @@ def _describe_verification(result: BackupVerification) -> str:
 @archive.command("verify")
 @click.option(
     "--time", "when", metavar="TIME",
-    help="Only binlogs and backups from TIME on: 2026-12-22T14:03, 'yesterday 14:03', or an age such as 2d.",
+    help="Check only the binlogs and backups from TIME on: 2026-12-22T14:03, 'yesterday 14:03', or an age such as 2d.",
 )  # fmt: skip
-@click.option("--until", metavar="TIME", help="Only binlogs and backups before TIME.")
+@click.option("--until", metavar="TIME", help="Check only the binlogs and backups from before TIME.")
 @node_file_option
 @archive_option
 @output_option
 @with_client
 @with_job
 def verify(job: JobOptions, when: str | None, until: str | None, form: Format) -> None:
-    """Read the archive, and report what can be restored and what is missing or corrupt.
+    """Check the binlogs and backups in object storage for missing or corrupt files.
 
-    That includes the backups. It needs no running cluster. It exits with 1 if anything is missing or corrupt. Objects
-    in cold storage are listed and skipped. With --time, it begins at the start of that time's binlog file.
+    The command reads the archive, and reports what can be restored. It needs no running cluster, and exits with 1 if
+    anything is missing or corrupt. Objects in cold storage are listed and skipped. With --time, it begins at the start
+    of that time's binlog file.
+
+    It restores nothing: for a test restore, use `kingbus backup verify`. To check the binlogs on a node's disk, use
+    `kingbus verify`. To compare a replica's data with the source's, use `kingbus replicas verify`.
     """
     since, end = parse_range(when, until)
     with needs_node_extra():

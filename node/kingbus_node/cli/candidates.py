@@ -31,7 +31,10 @@ _dry_run_option: Final = click.option(
 
 @click.group()
 def candidates() -> None:
-    """Add, verify and retire the servers that can replace the source. `kingbus source primary` lists them."""
+    """Add, verify and retire failover candidates: the replicas that can replace the source.
+
+    To list them, run `kingbus source primary`.
+    """
 
 
 @candidates.command("add")
@@ -39,11 +42,15 @@ def candidates() -> None:
 @click.option(
     "--replace",
     is_flag=True,
-    help="First delete the data of a server that is no replica, such as the tables of an init script. It lists that "
-    "data, and asks.",
+    help="If the server has data but is not a replica, delete that data and copy the source's in its place. Use it, "
+    "for example, if an init script has created tables. The command lists the data and asks before deleting it.",
 )
-@click.option("--yes", is_flag=True, help="Replace its data without asking.")
-@click.option("--reads-only", is_flag=True, help="List it as a read replica, which takes reads and is never promoted.")
+@click.option("--yes", is_flag=True, help="With --replace, delete the server's data without asking for confirmation.")
+@click.option(
+    "--reads-only",
+    is_flag=True,
+    help="Add the server as a read replica: Kingbus routes read traffic to it, but never promotes it.",
+)
 @discard_unlogged_option
 @failover_option
 @rejoin_option
@@ -74,11 +81,16 @@ def add_candidate(
     replace: bool,
     reads_only: bool,
 ) -> None:
-    """Make an empty server or a replica a candidate, and wait until it can be promoted.
+    """Make an empty server or a replica a failover candidate, and wait until it can be promoted.
 
-    The command prepares the server as `source prepare` does. It fills an empty one from the newest backup that fits,
-    or else from the source. The first candidate turns GTIDs and failover on, and every commit then waits for the
-    cluster. If the command is interrupted, run it again. If it leaves work to you, it lists that and exits with 3.
+    The command creates accounts and changes settings on the server, as `kingbus source prepare` does. It loads an empty
+    server from the newest usable backup, or else copies the source.
+
+    Adding the first candidate turns GTIDs and failover on. From then on, every commit on the source waits for Kingbus's
+    semi-sync acknowledgement.
+
+    If the command is interrupted, run it again. If manual steps remain, such as editing my.cnf, it lists them and exits
+    with 3.
     """
     if fill.discard_unlogged and not replace:
         raise click.UsageError("--discard-unlogged needs --replace")
@@ -117,16 +129,24 @@ def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[
 @defaults_file_option
 @click.option(
     "--timeout", "patience", type=Duration(), metavar="DURATION", default="60s", show_default=True,
-    help="How long to wait for a server to catch up, and for each table that is too busy.",
+    help="How long to wait for a server to catch up, and how long to retry each table that is too busy with writes to "
+    "be compared.",
 )  # fmt: skip
 @output_option
 @with_client
 @with_job
 def verify_candidates(job: JobOptions, form: Format, patience: float) -> None:
-    """Compare each candidate with the source, as `replicas verify --clear-mark` does.
+    """Compare the data of every failover candidate with the source's.
 
-    A candidate that differs is marked, and cannot be promoted. The backups' schedule runs this on request. It exits
-    with 0 if all are equal, with 1 if one differs, and otherwise with 3 if it could not compare everything.
+    This runs `kingbus replicas verify --clear-mark` on each candidate; use that command for a single replica. A
+    candidate that differs is marked, and cannot be promoted until it matches again. To compare the candidates
+    regularly, use `kingbus backup scheduled --verify-candidates`.
+
+    The command exits with 0 if all candidates match, with 1 if one differs, and otherwise with 3 if it could not
+    compare everything.
+
+    It checks no stored binlogs or backups. For those, use `kingbus verify` (a node's disk), `kingbus archive verify`
+    (object storage) or `kingbus backup verify` (a test restore).
     """
     with needs_node_extra():
         from kingbus_node.cli.candidates_verify import compare_candidates
@@ -144,8 +164,9 @@ def verify_candidates(job: JobOptions, form: Format, patience: float) -> None:
 def retire_candidate(job: JobOptions, server: Address, form: Format) -> None:
     """Remove a candidate or a former source from failover, whether it is running or not.
 
-    A replica goes on replicating. Any other former source is left fenced. The cluster keeps no more binlogs for a
-    server that is gone. If the command is interrupted, run it again.
+    If the server is a replica, it keeps replicating. A former source that is not a replica stays fenced (closed to
+    applications). If the server is gone, the cluster stops keeping binlogs for it. If the command is interrupted, run
+    it again.
     """
     with needs_node_extra():
         from kingbus_node.jobs.changes.candidates import retire

@@ -24,7 +24,7 @@ from kingbus_node.cli.output import Format, output_option, print_result
 )
 @output_option
 def certs(hosts: tuple[str, ...], directory: Path, form: Format) -> None:
-    """Create the certificates for each node. HOST is the host in the node's raft.advertise.
+    """Create TLS certificates for the Kingbus nodes. Each HOST is the host in one node's raft.advertise setting.
 
     Use tls.crt and tls.key for raft.tls. Use server.crt and server.key for admin.tls and serve.tls, because Go programs
     such as Prometheus cannot parse tls.crt.

@@ -33,12 +33,13 @@ class _Terminal(Display):
 node_options = all_of(
     click.option("--admin", "url", envvar="KINGBUS_ADMIN", default=DEFAULT_URL, show_default=True,
                  metavar="URL[,URL]...",
-                 help="Admin API addresses of nodes; the first that responds is used (env KINGBUS_ADMIN)."),
+                 help="The admin API addresses of Kingbus nodes. The first that responds is used (env KINGBUS_ADMIN)."),
     click.option("--token-file", envvar="KINGBUS_ADMIN_TOKEN_FILE", metavar="FILE", type=FILE,
                  help="A file with the admin token (env KINGBUS_ADMIN_TOKEN_FILE). The token can also be in "
                       "KINGBUS_ADMIN_TOKEN."),
     click.option("--ca-file", envvar="KINGBUS_ADMIN_CA_FILE", metavar="FILE", type=FILE,
-                 help="CA certificates for https, instead of the system's (env KINGBUS_ADMIN_CA_FILE)."),
+                 help="A file with the CA certificates that verify an https admin API. By default, the system's (env "
+        "KINGBUS_ADMIN_CA_FILE)."),
 )  # fmt: skip
 """The options that select a node and authenticate to it."""
 

@@ -26,14 +26,28 @@ def member_row(member: Member) -> list[str]:
 
 
 @click.command()
-@click.option("--voters", type=click.IntRange(1, 99), help="Wait for this many voters before reading from the source.")
 @click.option(
-    "--force-new-cluster", is_flag=True, help="Bootstrap from this node's log after a majority is lost permanently."
+    "--voters",
+    type=click.IntRange(1, 99),
+    help="Start replicating from the source only once the cluster has this many voting nodes.",
+)
+@click.option(
+    "--force-new-cluster",
+    is_flag=True,
+    help="Create a new cluster from the binlogs on this node, after a majority of the nodes is lost permanently. "
+    "Transactions that only the lost nodes had are discarded.",
 )
 @click.option("--from-this-log", is_flag=True, hidden=True)  # the former name of --force-new-cluster
-@click.option("--from-archive", is_flag=True, help="Bootstrap from the archive after all disks are lost.")
 @click.option(
-    "--continue-archive", is_flag=True, help="Bootstrap from the archive if it holds binlogs, and otherwise empty."
+    "--from-archive",
+    is_flag=True,
+    help="Recreate the cluster from its binlog archive in object storage, after the disks of all nodes are lost.",
+)
+@click.option(
+    "--continue-archive",
+    is_flag=True,
+    help="Recreate the cluster from the archive in object storage if that holds binlogs. Otherwise, create an empty "
+    "cluster. Meant for installation scripts.",
 )
 @archive_option
 @output_option
@@ -114,15 +128,26 @@ def _members_report(listed: Sequence[Member]) -> Report:
 
 @members.command("add")
 @click.argument("addresses", metavar="ADDRESS...", nargs=-1, required=True)
-@click.option("--name", default="", help="The new node's node.name. By default the node is asked for it.")
+@click.option(
+    "--name",
+    default="",
+    help="The name of the new node, as in its node.name setting. By default, the node is asked for its name.",
+)
 @click.option(
     "--role",
     type=click.Choice(["voter", "learner", "witness"]),
     default="voter",
     show_default=True,
-    help="A learner stores the log but does not vote. A witness is a full voter that is never preferred as leader.",
+    help="The node's role in leader elections. All roles store the binlogs. A voter votes, and a learner does not. A "
+    "witness votes too, but is never preferred as leader.",
 )
-@click.option("--priority", type=int, default=0, show_default=True, help="The highest priority is preferred as leader.")
+@click.option(
+    "--priority",
+    type=int,
+    default=0,
+    show_default=True,
+    help="The node's priority in leader elections. The node with the highest number is preferred as leader.",
+)
 @output_option
 @with_client
 def add_members(
@@ -168,7 +193,7 @@ def leader() -> None:
 @output_option
 @with_client
 def show_leader(client: AdminClient, form: Format) -> None:
-    """Show the cluster's leader and the current term."""
+    """Show which node is the leader, and the Raft term, a number that grows with each election."""
     status = client.status(local=True)
     if status.leader is None:
         raise click.ClickException("there is no leader: run `kingbus status` for the reason")
@@ -182,7 +207,7 @@ def show_leader(client: AdminClient, form: Format) -> None:
 @output_option
 @with_client
 def transfer(client: AdminClient, form: Format, node: str | None) -> None:
-    """Transfer leadership to NODE, or to the best follower. Replicas stay connected."""
+    """Make NODE the leader of the Kingbus cluster, or by default the best follower. Replicas stay connected."""
     elected = client.transfer_leadership(node)
     print_result(client.last_json, form, f"{text(elected)} is the leader")
     priorities = {member.name: member.priority for member in client.members()}

@@ -24,14 +24,19 @@ if TYPE_CHECKING:
 
 @click.group()
 def config() -> None:
-    """Check a node's configuration, or apply a cluster's."""
+    """Check configuration files, or deploy them to the nodes."""
 
 
 @config.command("apply")
 @click.argument("hosts", metavar="[HOST]...", nargs=-1)
 @directory_option
 @click.option("--start", is_flag=True, help="Also install and start nodes that are not running, as on a new machine.")
-@click.option("--overwrite", is_flag=True, help="Also replace files that were changed on a host. It keeps a copy.")
+@click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Also replace configuration files that were edited directly on a host, which the command otherwise refuses. "
+    "The host keeps a copy in /etc/kingbus.replaced.",
+)
 @click.option("--keep-layout", is_flag=True, hidden=True)  # marks a call from a script of `kingbus setup`
 @click.option("--dry-run", is_flag=True, help="Check the files, print what would change, and change nothing.")
 @output_option
@@ -40,12 +45,14 @@ def config() -> None:
 def apply_config(
     job: JobOptions, hosts: tuple[str, ...], form: Format, *, start: bool, overwrite: bool, keep_layout: bool
 ) -> None:
-    """Bring the cluster's files to its nodes, or only to the HOSTs, and make them take effect.
+    """Copy the cluster's configuration files to all nodes, or only to the HOSTs, and make them take effect.
 
-    Each host's own Kingbus checks the new files before any is replaced. Nodes reload what they can. The others restart
-    one at a time, the leader last, and only while the rest keep the quorum. The command uses SSH as root, or sudo for
-    a single node on this machine, and can be repeated. Nodes that read the directory itself need neither; if one of
-    them must restart, it says so and exits with 3.
+    Each host checks the new files with its installed Kingbus before any file is replaced. Nodes reload the settings if
+    they can. Otherwise they restart one at a time, the leader last, and only while the other nodes keep the quorum. It
+    is safe to run the command again.
+
+    The command uses SSH as root, or sudo for a single node on this machine. It needs neither for nodes that read their
+    files directly from the --to directory. If such a node must be restarted, the command says so and exits with 3.
     """
     with needs_node_extra():
         from kingbus_node.jobs.changes.apply import apply_files
@@ -71,7 +78,8 @@ def apply_config(
     "tables",
     multiple=True,
     metavar="DATABASE.TABLE",
-    help="Instead of the settings, show which users receive this table, and which patterns match it. Repeatable.",
+    help="Test the users' table filters instead of printing the settings: show which replication users receive this "
+    "table's changes, and which patterns match it. Repeatable.",
 )
 @output_option
 def check(path: Path | None, tables: Sequence[str], form: Format) -> None:

@@ -16,7 +16,11 @@ from kingbus_node.cli.prepare import WORK_LEFT
 
 @click.group()
 def failover() -> None:
-    """Turn failover off. The first `kingbus candidates add` turns it on."""
+    """Show failover status, promote, drain and rejoin database servers, or turn failover off.
+
+    To turn failover on, add the first candidate with `kingbus candidates add`. Except for `off`, these commands are
+    aliases of `kingbus source` commands, which is the spelling that the manual uses.
+    """
 
 
 @failover.command("off")
@@ -28,10 +32,11 @@ def failover() -> None:
 @with_client
 @with_job
 def turn_off(job: JobOptions, form: Format) -> None:
-    """Stop managing the servers, and give them their own settings back.
+    """Turn failover off, and restore the settings that Kingbus changed for it on the database servers.
 
-    Commits no longer wait for the cluster, and servers no longer start fenced. Replicas go on replicating. If the
-    command is interrupted, run it again. If it leaves work to you, it lists that and exits with 3.
+    Commits no longer wait for the cluster, and servers no longer start fenced (closed to applications). Replicas keep
+    replicating. If the command is interrupted, run it again. If manual steps remain, such as editing my.cnf, it lists
+    them and exits with 3.
     """
     with needs_node_extra():
         from kingbus_node.jobs.changes.candidates.turn_off import turn_failover_off

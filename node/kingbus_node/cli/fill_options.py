@@ -16,7 +16,8 @@ from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTION
 accept_differences_option: Final = click.option(
     "--accept-differences",
     is_flag=True,
-    help="Go on even if the server's data differs from what it should be. It is then no candidate and no donor.",
+    help="Continue even if the comparison finds that the server's data differs from the source or backup. The server "
+    "is then marked, so that Kingbus never promotes it, copies it or backs it up.",
 )
 connections_option: Final = click.option(
     "--connections",
@@ -28,33 +29,37 @@ connections_option: Final = click.option(
 gtid_position_option: Final = click.option(
     "--gtid-position",
     metavar="GTIDS",
-    help="For a server that was started on a copy from mariadb-backup: the GTID position that the backup recorded.",
+    help="Needed only if you restored the server yourself with mariadb-backup: the GTID position to replicate from, as "
+    "recorded in the backup's *_binlog_info file.",
 )
 discard_unlogged_option: Final = click.option(
     "--discard-unlogged",
     is_flag=True,
-    help="Delete the server's data even if it may hold the last copy of data that is in no binlog, such as an imported "
-    "dump.",
+    help="Allow deleting the server's data even if some of it was never written to a binlog, such as an imported dump, "
+    "and so may exist on no other server. Save that data first.",
 )
 _OPTIONS: Final = (
     click.option("--from", "donor", type=ServerAddress(),
-                 help="Copy this server, the source or a replica, instead of loading a backup."),
+                 help="Copy the data from this running server (the source or a replica) instead of loading a backup."),
     click.option("--method", type=click.Choice(["auto", "clone", "dump"]), default="auto", show_default=True,
-                 help="The kind of backup, or how to copy --from. `auto` takes the newest backup of either kind, and "
-                      "clones --from where the servers allow it. A clone restarts the new server."),
-    click.option("--backup", metavar="ID", help="The backup to load. By default, the newest that fits."),
+                 help="Whether to copy the data as an SQL dump or with MySQL's clone plugin, which restarts the new server. "
+        "`auto` loads the newest backup of either kind. With --from, `auto` clones if both servers allow it."),
+    click.option("--backup", metavar="ID",
+        help="The ID of the backup to load, from `kingbus backup list`. By default, the newest one that is usable for "
+        "this server."),
     click.option("--listen", type=ServerAddress(),
-                 help="The address from which the server fetches a clone backup. By default, a free port of this "
-                      "machine."),
+                 help="To load a clone backup, the server connects to this command. This is the address on which the command "
+        "listens for it. By default, a free port of this machine."),
     click.option("--config", metavar="FILE", type=FILE,
-                 help="A node's configuration file, or its `archive` section, for backups in an object store. "
-                      "By default, the settings in the cluster's directory."),
+                 help="A node's configuration file, or only its `archive` section, which says where the backups are stored. By "
+        "default, the settings in the cluster's directory."),
     archive_option,
     click.option("--source-defaults-file", metavar="FILE", type=FILE,
-                 help="An option file with a login on the source, if that differs from --defaults-file."),
+                 help="A MySQL option file with the user and password for the source, if they differ from those in "
+        "--defaults-file."),
     click.option("--node", "nodes", type=ServerAddress(), multiple=True,
-                 help="Where the server reaches the cluster, such as a load balancer. Can be repeated. By default, "
-                      "the nodes' own addresses."),
+                 help="The Kingbus address that the server will replicate from, such as a load balancer in front of the nodes. "
+        "Repeatable. By default, the nodes' own addresses."),
     accept_differences_option,
     connections_option,
 )  # fmt: skip

@@ -38,23 +38,29 @@ directory_option = click.option(
     show_default=True,
     metavar="DIR",
     type=DIR,
-    help="The directory with the cluster's files (env KINGBUS_CLUSTER_DIR, which its file env sets).",
+    help="The directory with the cluster's configuration files, as written by `kingbus setup` (env "
+    "KINGBUS_CLUSTER_DIR, which `source DIR/env` sets).",
 )
 """For commands that change a running cluster."""
 archive_option = click.option(
-    "--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters."
+    "--archive",
+    metavar="NAME",
+    help="The name of the archive to use. Needed only if several clusters have stored archives at the same "
+    "archive.url.",
 )
 cache_dir_option = click.option(
     "--cache-dir",
     metavar="DIR",
     type=DIR,
-    help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
+    help="The directory in which to cache binlogs downloaded from the archive. The archive.cache setting limits their "
+    "size. By default, the system's temporary directory.",
 )
 defaults_file_option = click.option(
     "--defaults-file",
     metavar="FILE",
     type=FILE,
-    help="A MySQL option file with the user, password and TLS options in [client]. By default, ~/.my.cnf.",
+    help="A MySQL option file whose [client] section has the user, password and TLS options with which this command "
+    "logs in to database servers. By default, ~/.my.cnf.",
 )
 """Passes the file, or None, to the command as ``defaults_file``, which `dbserver.dba.login.Login.read` takes."""
 
@@ -112,7 +118,8 @@ node_file_option = click.option(
     metavar="FILE",
     type=FILE,
     callback=_require_cluster,
-    help="A node's configuration file, for its archive settings. By default, those in the cluster's directory.",
+    help="A node's configuration file, which says where the archive of binlogs and backups is stored. By default, the "
+    "settings in the cluster's directory.",
 )
 """Passes the file, or None, to the command as ``config``, which `job.with_job` takes."""
 

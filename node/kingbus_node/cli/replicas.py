@@ -45,11 +45,14 @@ _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent"
 
 account_options = all_of(
     click.option("--user", metavar="NAME",
-                 help="The cluster's account with which the server replicates. By default, repl."),
+                 help="The replication user with which the server logs in to Kingbus (see `kingbus users list`). By default, "
+        "repl."),
     click.option("--password-file", metavar="FILE", type=FILE,
-                 help="A file with that account's password. By default, it is taken from the cluster's directory."),
+                 help="A file with the password of the replication user (--user). By default, the password is read from the "
+        "cluster's directory."),
     click.option("--node-ca", metavar="FILE", default="",
-                 help="The CA file, on the server's host, with which it verifies the nodes."),
+                 help="The path, on the database server's host, of the CA file with which that server verifies the TLS "
+        "certificates of the Kingbus nodes."),
 )  # fmt: skip
 """The options for the account with which a server replicates."""
 
@@ -81,11 +84,11 @@ def add(
     fill: FillOptions,
     only_check: bool,
 ) -> None:
-    """Fill an empty server, and make it a read-only replica of the cluster.
+    """Copy the source's data to an empty server, and make it a read-only replica of the cluster.
 
-    The data comes from the newest backup, or with --from from a running server. It includes the accounts, which
-    replace the server's own. The copy is compared with its original, and a difference is a failure. The command ends
-    when the server has caught up. After an interruption, run it again.
+    The data comes from the newest backup, or with --from from a running server. It includes the accounts, which replace
+    the server's own. The copy is compared with its original, and a difference is a failure. The command ends when the
+    server has caught up. After an interruption, run it again.
 
     A server that was started on a volume snapshot or a physical backup keeps its data, and is compared with the source.
     """
@@ -120,15 +123,18 @@ def add(
 @defaults_file_option
 @click.option(
     "--source-defaults-file", metavar="FILE", type=FILE,
-    help="An option file with a login on the source and on --against, if that differs from --defaults-file.",
+    help="A MySQL option file with the user and password for the source and the --against server, if they differ from "
+    "those in --defaults-file.",
 )  # fmt: skip
 @click.option(
     "--timeout", "patience", type=Duration(), metavar="DURATION", default="60s", show_default=True,
-    help="How long to wait for a server to catch up, and for each table that is too busy.",
+    help="How long to wait for a server to catch up, and how long to retry each table that is too busy with writes to "
+    "be compared.",
 )  # fmt: skip
 @click.option(
     "--clear-mark", "clears_mark", is_flag=True,
-    help="If the server is equal, remove the mark that keeps it from being a candidate or a donor.",
+    help="If the data matches, allow the server to be promoted, copied and backed up again. This removes the mark that "
+    "Kingbus puts on a server whose data differed or could not be compared.",
 )  # fmt: skip
 @output_option
 @with_client
@@ -139,6 +145,10 @@ def verify(job: JobOptions, form: Format, server: Address, tables: Sequence[str]
     The command changes no data, and holds up the source's writes to a table for at most a second at a time. It exits
     with 0 if the servers are equal, with 1 if they differ, and with 3 if it could not compare everything. A failover
     candidate that differs is marked, so that it is not promoted.
+
+    To compare all failover candidates, use `kingbus candidates verify`. Neither command checks stored binlogs or
+    backups. For those, use `kingbus verify` (a node's disk), `kingbus archive verify` (object storage) or `kingbus
+    backup verify` (a test restore).
     """
     if options["clears_mark"] and options["against"] is not None:
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
@@ -240,7 +250,8 @@ def kill_replica(client: AdminClient, replica: str) -> None:
 @click.option(
     "--filtered",
     is_flag=True,
-    help="Only forget that it was a filtered replica, because you have replaced its data with a full copy.",
+    help="Forget only that the replica once received just some tables (a table filter), which bars it from becoming "
+    "the source. Use it after you have replaced its data with a full copy.",
 )
 @with_client
 def forget_replica(client: AdminClient, replica: str, filtered: bool) -> None:

@@ -43,7 +43,11 @@ if TYPE_CHECKING:
 )
 @new_directory_option("The directory to write the files to, and in which `kingbus source prepare` has left its own.")
 @click.option(
-    "--copies", is_flag=True, expose_value=False, help="Has no effect: each host's directory is always whole."
+    "--copies",
+    is_flag=True,
+    expose_value=False,
+    help="Has no effect, and is accepted for older scripts. Each host's directory always contains all the files that "
+    "the host needs.",
 )
 @output_option
 def setup(

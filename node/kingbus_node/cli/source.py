@@ -27,23 +27,55 @@ TLS_MODES = ("disabled", "preferred", "required", "verify-ca", "verify-identity"
 def _settings_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that ``set`` and ``switch`` share. The command receives the given ones as ``changes``."""
     options = [
-        click.option("--user", help="The replication user. Its password is in each node's source.password_file."),
-        click.option("--flavor", type=click.Choice(["auto", "mysql", "mariadb"]), help="The required server type."),
-        click.option("--server-id", type=click.IntRange(1, 2**32 - 1), help="Kingbus's server ID toward the source."),
         click.option(
-            "--semi-sync/--no-semi-sync", default=None, help="Acknowledge transactions once a quorum has them on disk."
+            "--user",
+            help="The user with which Kingbus logs in to the source. Each node reads the password from the file that "
+            "its source.password_file setting names.",
         ),
         click.option(
-            "--compression", metavar="LIST", help="Allowed compression, in order of preference: zstd,zlib,uncompressed."
+            "--flavor",
+            type=click.Choice(["auto", "mysql", "mariadb"]),
+            help="The type of server that the source must be. Kingbus refuses the other type; `auto` accepts both.",
+        ),
+        click.option(
+            "--server-id",
+            type=click.IntRange(1, 2**32 - 1),
+            help="The server_id with which Kingbus connects to the source as a replica.",
+        ),
+        click.option(
+            "--semi-sync/--no-semi-sync",
+            default=None,
+            help="Whether Kingbus acts as a semi-sync replica of the source. It then acknowledges each transaction "
+            "once a majority of the nodes has it on disk.",
+        ),
+        click.option(
+            "--compression",
+            metavar="LIST",
+            help="The compression algorithms allowed on the connection to the source, in order of preference, such as "
+            "zstd,zlib,uncompressed.",
         ),
         click.option(
             "--tls-mode",
             type=click.Choice(TLS_MODES),
-            help="As MySQL's --ssl-mode. It may not be weaker than source.tls.mode in the nodes' configuration.",
+            help="The TLS mode of the connection to the source, like MySQL's --ssl-mode. It must not be weaker than "
+            "source.tls.mode in the nodes' configuration.",
         ),
-        click.option("--start", help="Where an empty log starts: earliest, current, a GTID set or FILE:POSITION."),
-        click.option("--retry-initial", metavar="DURATION", help="The first delay before reconnecting, such as 100ms."),
-        click.option("--retry-max", metavar="DURATION", help="The longest delay before reconnecting, such as 10s."),
+        click.option(
+            "--start",
+            help="Where to start reading the source's binlogs if Kingbus has stored none yet: earliest, current, a "
+            "GTID set or FILE:POSITION.",
+        ),
+        click.option(
+            "--retry-initial",
+            metavar="DURATION",
+            help="The delay before the first attempt to reconnect to the source, such as 100ms. It grows up to "
+            "--retry-max.",
+        ),
+        click.option(
+            "--retry-max",
+            metavar="DURATION",
+            help="The longest delay between attempts to reconnect to the source, such as 10s.",
+        ),
     ]
 
     @functools.wraps(command)
@@ -81,12 +113,17 @@ def show_source(client: AdminClient, form: Format) -> None:
 
 @source.command("set")
 @click.option(
-    "--endpoint", "endpoints", multiple=True, metavar="HOST:PORT", help="The source's address. Repeat it for fallbacks."
+    "--endpoint",
+    "endpoints",
+    multiple=True,
+    metavar="HOST:PORT",
+    help="The source's address. Repeat the option to add fallback addresses.",
 )
 @click.option(
     "--forget-other-replicas",
     is_flag=True,
-    help="Forget the other semi-sync replicas, and acknowledge again. Refused while enough are connected.",
+    help="Make Kingbus send semi-sync acknowledgements again, after it has left them to the source's other semi-sync "
+    "replicas. Use it when those replicas are gone permanently. It is refused while enough of them are connected.",
 )
 @_settings_options
 @output_option
@@ -113,19 +150,24 @@ def set_source(
 
 @source.command("switch")
 @click.argument("endpoints", nargs=-1, required=True, metavar="HOST:PORT...")
-@click.option("--force", is_flag=True, help="Switch even if the server lacks transactions that the cluster has.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Switch even if the new source lacks transactions that Kingbus has stored. Replicas that apply those "
+    "transactions will differ from the new source.",
+)
 @click.option(
     "--accept-purged",
     is_flag=True,
-    help="Switch even if the server has purged transactions that the cluster lacks. They then count as executed and "
-    "purged, and replicas that lack them get error 1236.",
+    help="Switch even if the new source has purged binlogs that Kingbus has not received. Kingbus adds the missing "
+    "transactions to its gtid_purged, and replicas that still need them get error 1236.",
 )
 @click.option(
     "--reset-log",
     is_flag=True,
-    help="Discard all of the cluster's binlogs, and start as a new cluster would. Use it after the source was reset "
-    "or restored, or to undo a switch to the wrong server. Replicas must be rebuilt, unless they go by GTID and have "
-    "nothing that the new source lacks.",
+    help="Discard all of the cluster's binlogs, and start as a new cluster would. Use it after the source was reset or "
+    "restored, or to undo a switch to the wrong server. Replicas must be rebuilt, unless they use GTID "
+    "auto-positioning and have no transaction that the new source lacks.",
 )
 @click.option("--begin-anew", is_flag=True, hidden=True)  # the former name of --reset-log
 @_settings_options
@@ -134,8 +176,9 @@ def set_source(
 def switch_source(
     client: AdminClient, form: Format, endpoints: tuple[str, ...], changes: dict[str, object], **flags: bool
 ) -> None:
-    """Replicate from another server, and wait until it is connected. Of several addresses, the first that responds is
-    used.
+    """Make Kingbus replicate from another server, and wait until it is connected.
+
+    If you give several addresses, the first that responds is used.
 
     Nothing changes unless the server has every transaction that the cluster has, and has purged none that the cluster
     needs. Only GTIDs are compared, so it may also be the old source after a restore or rebuild. With source.failover
@@ -173,7 +216,11 @@ def start_source(client: AdminClient) -> None:
 @output_option
 @with_client
 def show_primary(client: AdminClient, form: Format) -> None:
-    """Show the server that takes writes, whether it is protected, and the candidates for promotion."""
+    """Show which server takes writes, whether a failover would be safe, and which candidates can be promoted.
+
+    The source is "protected" if it could fail now without losing a commit that a client saw succeed, and a candidate
+    could replace it. If it is not protected, the output gives the reasons.
+    """
     primary = client.primary()
     show(client.last_json, form, _primary_report(primary))
 
@@ -185,8 +232,8 @@ def show_primary(client: AdminClient, form: Format) -> None:
 @click.option(
     "--accept-loss",
     is_flag=True,
-    help="Promote even if the source failed while unprotected, or if the candidate may lack rows. Commits that "
-    "clients saw succeed may be lost.",
+    help="Promote even if commits that clients saw succeed may be lost. This is needed if the source failed while "
+    "semi-sync did not guarantee that Kingbus had every commit, or if the candidate may lack rows.",
 )
 @output_option
 @with_client
@@ -196,8 +243,10 @@ def promote_source(
     """Promote the server at HOST:PORT, or the best candidate, to be the source.
 
     This is a switchover if the source is running, and a failover if not. No commit that a client saw succeed is lost
-    (docs/explanations/failover.md). The command is safe to retry: for 10 minutes after a promotion it changes a
-    working source only if you name another server.
+    (docs/explanations/failover.md).
+
+    The command is safe to retry. For 10 minutes after a promotion, it leaves a working source in place unless you name
+    another server.
     """
     result = client.promote(server, accept_loss=accept_loss, dry_run=dry_run or print_sql)
     if not print_sql:

@@ -20,14 +20,18 @@ _CHUNK = 1 << 20
 
 @click.group("errant")
 def errant() -> None:
-    """List, fetch and dismiss the errant transactions that automatic rewinds have undone."""
+    """List, fetch and dismiss the errant transactions that Kingbus has automatically undone on former sources.
+
+    After a failover, the former source may have transactions that the new source lacks. With source.failover.rejoin set
+    to rewind, Kingbus saves them to a file for you to review, and undoes them.
+    """
 
 
 @errant.command("list")
 @output_option
 @with_client
 def list_errant(client: AdminClient, form: Format) -> None:
-    """List the files that were saved in the last 30 days."""
+    """List the files of errant transactions that were saved in the last 30 days."""
     rows = [
         [one.id, utc(one.time), one.server, str(one.transactions), saved_where(one), text(one.dismissed)]
         for one in client.saved_errant()
@@ -42,7 +46,7 @@ def list_errant(client: AdminClient, form: Format) -> None:
 @output_option
 @with_client
 def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | None) -> None:
-    """Download saved transactions as a binlog file, which `mysqlbinlog --verbose` reads."""
+    """Download saved errant transactions as a binlog file, which `mysqlbinlog --verbose` reads."""
     with client.download_errant(file_id) as read:
         path, digest = path or Path(f"errant-{file_id}.binlog"), hashlib.sha256()
         try:
@@ -64,11 +68,16 @@ def _has_id(path: Path, file_id: str) -> bool:
 
 @errant.command("dismiss")
 @click.argument("file_ids", metavar="[ID]...", nargs=-1)
-@click.option("--all", "dismiss_all", is_flag=True, help="Dismiss all of them.")
+@click.option(
+    "--all", "dismiss_all", is_flag=True, help="Dismiss all saved errant transactions, instead of naming their IDs."
+)
 @output_option
 @with_client
 def dismiss_errant(client: AdminClient, form: Format, file_ids: tuple[str, ...], dismiss_all: bool) -> None:
-    """End the alert and the status line about saved transactions. They can still be fetched."""
+    """Mark saved errant transactions as reviewed, which clears their alert and status line.
+
+    They can still be fetched afterwards.
+    """
     if bool(file_ids) == dismiss_all:
         raise click.UsageError("give either IDs or --all")
     known = {one.id: one.dismissed for one in client.saved_errant()}

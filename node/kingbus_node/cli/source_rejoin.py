@@ -26,9 +26,19 @@ EXIT_CANNOT_REWIND: Final = 3
 
 @click.command("rejoin")
 @click.argument("server", metavar="HOST:PORT")
-@click.option("--rewind", is_flag=True, help="First undo its errant transactions, and then compare their tables.")
-@click.option("--rebuild", is_flag=True, help="First delete all its data, and fill it as `replicas add` does.")
-@click.option("--yes", is_flag=True, help="Rebuild it without asking.")
+@click.option(
+    "--rewind",
+    is_flag=True,
+    help="First undo the server's errant transactions (those that the current source lacks). The tables that they "
+    "changed are then compared with the source's.",
+)
+@click.option(
+    "--rebuild",
+    is_flag=True,
+    help="First delete all data on the server, and load a new copy from a backup or from the --from server, as "
+    "`kingbus replicas add` does.",
+)
+@click.option("--yes", is_flag=True, help="With --rebuild, delete the server's data without asking for confirmation.")
 @discard_unlogged_option
 @click.option("--dry-run", is_flag=True, help="Run the checks and print the SQL, but change nothing.")
 @defaults_file_option
@@ -36,9 +46,15 @@ EXIT_CANNOT_REWIND: Final = 3
     "--save-dir",
     metavar="DIR",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Where to save the errant transactions. By default, the current directory.",
+    help="The directory in which --rewind and --rebuild save the server's errant transactions before removing them. By "
+    "default, the current directory.",
 )
-@click.option("--user", metavar="NAME", help="An account in serve.users_file. By default, the leader chooses one.")
+@click.option(
+    "--user",
+    metavar="NAME",
+    help="The replication user with which the server logs in to Kingbus (see `kingbus users list`). By default, "
+    "Kingbus chooses one.",
+)
 @click.option("--password-file", metavar="FILE", type=FILE, help="A file with the password of --user.")
 @fill_options
 @output_option

@@ -38,27 +38,52 @@ def users() -> None:
 @click.argument("name", type=_name)
 @click.option(
     "--include", metavar="PATTERN", multiple=True,
-    help="Send only the changes of these tables: shop.orders, 'shop.*', or orders in any database. Repeatable.",
+    help="Send this user only the changes to these tables: shop.orders, 'shop.*', or orders in any database. "
+    "Repeatable.",
 )  # fmt: skip
-@click.option("--exclude", metavar="PATTERN", multiple=True, help="Hide these tables, even if included. Repeatable.")
-@click.option("--no-views-and-triggers", is_flag=True, help="With a filter, withhold all views and triggers.")
+@click.option(
+    "--exclude",
+    metavar="PATTERN",
+    multiple=True,
+    help="Do not send this user the changes to these tables, even if --include matches them. Repeatable.",
+)
+@click.option(
+    "--no-views-and-triggers",
+    is_flag=True,
+    help="With --include or --exclude, also leave all DDL for views and triggers out of this user's binlog stream.",
+)
 @click.option(
     "--query-as", metavar="ACCOUNT", type=_name,
-    help="Run the user's queries on the source, under this account. The command creates it, with the grants for a "
-    "snapshot of the allowed tables.",
+    help="Forward the user's SQL queries, such as a CDC tool's initial snapshot, to the source, and run them there as "
+    "ACCOUNT. The command creates that account, with the privileges needed for a snapshot of the user's tables.",
 )  # fmt: skip
 @click.option(
     "--query-as-password-file", metavar="FILE", type=FILE,
-    help="A file with that account's password. If the account exists, it is checked, and never changed or dropped.",
+    help="A file with the password of the --query-as account. If that account already exists on the source, Kingbus "
+    "only checks it, and never changes or drops it.",
 )  # fmt: skip
 @click.option(
     "--privilege", "privileges", metavar="NAME", multiple=True,
-    help="A privilege at the nodes, instead of REPLICATION SLAVE and REPLICATION CLIENT. Repeatable.",
+    help="A privilege that the user has on the Kingbus nodes. Repeatable. The list replaces the default, which is "
+    "REPLICATION SLAVE and REPLICATION CLIENT.",
 )  # fmt: skip
 @click.option("--require-tls", is_flag=True, help="Refuse the user's logins without TLS.")
-@click.option("--uncompress-events", is_flag=True, help="Send compressed events as ordinary ones.")
-@click.option("--password-file", metavar="FILE", type=FILE, help="A file with its password, instead of a random one.")
-@click.option("--replace", is_flag=True, help="Give an existing user these options in place of its own.")
+@click.option(
+    "--uncompress-events",
+    is_flag=True,
+    help="Decompress compressed binlog events before sending them to this user, for CDC tools that cannot read them.",
+)
+@click.option(
+    "--password-file",
+    metavar="FILE",
+    type=FILE,
+    help="A file with the user's password. By default, a random password is generated.",
+)
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="If the user already exists, replace all of its options with those on this command line.",
+)
 @directory_option
 @defaults_file_option
 @_dry_run_option
@@ -80,10 +105,11 @@ def add_user(
     replace: bool,
     form: Format,
 ) -> None:
-    """Add a user to all nodes, and with --query-as its account to the source.
+    """Add a user with which a replica or CDC tool logs in to the Kingbus nodes.
 
-    The command ends by logging in to each node, and prints where the password is. Run it again to finish it after an
-    interruption, or to extend the account's grants to new tables. Only --query-as needs an administrator's login.
+    The command tests the login on each node, and prints where the password is stored. With --query-as, it also creates
+    an account on the source, and only then needs an administrator's login there. Run it again to finish after an
+    interruption, or to extend that account's privileges to new tables.
     """
     with needs_node_extra():
         from kingbus_node.jobs.changes.users import changes
@@ -127,7 +153,11 @@ def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_t
 
 @users.command("remove")
 @click.argument("name")
-@click.option("--force", is_flag=True, help="Remove it although replicas or candidates use it. They will stop.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Remove the user even if replicas or failover candidates log in with it. Their replication will stop.",
+)
 @directory_option
 @defaults_file_option
 @_dry_run_option
@@ -137,7 +167,8 @@ def _table_filter(include: Sequence[str], exclude: Sequence[str], *, views_and_t
 def remove_user(job: JobOptions, name: str, force: bool, form: Format) -> None:
     """Remove a user from all nodes, and end its connections.
 
-    If `kingbus users add` has created its account on the source, and no other user has that account, it is dropped.
+    The user's --query-as account on the source is dropped too, if `kingbus users add` created it and no other user
+    shares it.
     """
     with needs_node_extra():
         from kingbus_node.jobs.changes.users import changes

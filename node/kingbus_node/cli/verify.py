@@ -15,16 +15,21 @@ _LINE_SECONDS = 600.0  # timeout per progress line, which is sent every 32 MiB
 
 @click.command()
 @click.option(
-    "--repair", is_flag=True, help="Replace corrupt segments with copies from another node, and verify again."
+    "--repair",
+    is_flag=True,
+    help="Replace corrupt storage files (segments) on this node with copies from another node, and verify again.",
 )
 @output_option
 @with_client
 @click.pass_context
 def verify(context: click.Context, client: AdminClient, form: Format, repair: bool) -> None:
-    """Check one node's whole log for corruption, while the node keeps serving.
+    """Check the binlogs on one Kingbus node's disk for corruption, while the node keeps serving.
 
     It checks every stored checksum, that entries are consecutive, and that no GTID occurs twice. It also reports gaps
     between GTIDs, which the source may have too. It exits with 1 if any corruption remains.
+
+    To check the binlogs and backups in object storage instead, use `kingbus archive verify`. For a test restore, use
+    `kingbus backup verify`. To compare a replica's data with the source's, use `kingbus replicas verify`.
     """
     client.use_first_node()
     report = _run_verify(client)

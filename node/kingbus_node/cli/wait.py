@@ -20,14 +20,20 @@ _INTERVAL: Final = 0.5  # seconds between requests
 
 @click.command()
 @click.argument("condition", type=click.Choice(["nodes", "source"]))
-@click.option("--timeout", type=Duration(), default="5m", show_default=True, help="How long to wait.")
+@click.option(
+    "--timeout",
+    type=Duration(),
+    default="5m",
+    show_default=True,
+    help="How long to wait before giving up with exit code 1.",
+)
 @with_client
 def wait(client: AdminClient, condition: str, timeout: float) -> None:
     """Wait until all nodes have caught up, or until the leader replicates from the source.
 
-    `nodes` needs every member to respond, and to have what was committed when the wait began. The next node can then
-    be restarted. `source` needs the leader to be connected to the source. Other problems, such as a candidate that is
-    down, delay neither. After the timeout it exits with 1, and says what is missing.
+    `nodes` waits until every node responds, and has all that was committed when the wait began. Use it between the
+    steps of a rolling restart. `source` waits until the leader is connected to the source. Both ignore other problems,
+    such as a failover candidate that is down. After the timeout, the command says what is missing and exits with 1.
     """
     committed, obstacle = None, ""
     for _ in polling(timeout, _INTERVAL):

@@ -57,9 +57,9 @@ binlogs.add_command(undo)
 def list_binlogs(client: AdminClient, form: Format) -> None:
     """List the binlog files, oldest first, with their committed sizes, time ranges and GTIDs.
 
-    Times are UTC, by the source's clock. GTIDS is ? if the node has not determined them. After a source switch, AT THE
-    SOURCE gives the current source's name for each file that it wrote. With an archive, WHERE shows which files have
-    left this node's disk.
+    Times are UTC, by the source's clock. The GTIDS column shows ? if the node has not determined a file's GTIDs. After
+    a source switch, file names in Kingbus can differ from the source's, and the column AT THE SOURCE gives the source's
+    name. With an archive, the WHERE column shows which files are no longer on this node's disk.
     """
     files = client.binlogs(seconds=None)
     show(client.last_json, form, _binlogs_report(files))
@@ -130,7 +130,10 @@ def events(client: AdminClient, form: str, file: str, start: int, limit: int | N
 )
 @click.option("--dry-run", is_flag=True, help="Show the affected files and replicas without purging.")
 @click.option(
-    "--keep-archived", is_flag=True, help="Only free disk space, and keep serving the files from the archive."
+    "--keep-archived",
+    is_flag=True,
+    help="Delete the files only from the nodes' disks. Replicas can still read them, because the nodes then serve them "
+    "from the archive in object storage.",
 )
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt. Without a terminal there is no prompt.")
 @output_option
@@ -255,7 +258,10 @@ def _parse_before(given: str) -> float:
 @click.argument("files", nargs=-1)
 @click.option("--all", "every", is_flag=True, help="Export all binlog files.")
 @click.option(
-    "--missing", is_flag=True, help="Export only the transactions that the source lacks, as status lists them."
+    "--missing",
+    is_flag=True,
+    help="Export only the transactions that Kingbus has stored but the source lacks, for example after the source lost "
+    "them in a crash. `kingbus status` lists their GTIDs.",
 )
 @click.option("--gtids", metavar="SET", help="Export only these transactions. For MariaDB, give ranges like 0-1-8..10.")
 @click.option(
@@ -264,7 +270,8 @@ def _parse_before(given: str) -> float:
     default=".",
     show_default=True,
     metavar="PATH",
-    help="The target directory, or with --missing or --gtids a file; - is standard output.",
+    help="The directory to write the files to. With --missing or --gtids, the one file to write. Use - for standard "
+    "output.",
 )
 @click.option("--overwrite", is_flag=True, help="Replace existing files.")
 @output_option

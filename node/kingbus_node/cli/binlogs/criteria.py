@@ -19,17 +19,23 @@ _SECOND: Final = 1_000_000
 
 type_option = click.option(
     "--type", "kinds", type=click.Choice([kind.value for kind in ChangeKind], case_sensitive=False), multiple=True,
-    help="Only this kind of change. TRUNCATE and DROP are ddl. Repeatable.",
+    help="Select only this kind of change. TRUNCATE and DROP count as ddl. Repeatable.",
 )  # fmt: skip
 time_option = click.option(
     "--time", "when", metavar="TIME",
-    help="Only commits at or after TIME: 2026-12-22T14:03, 14:03, 'yesterday 14:03', or an age such as 2h.",
+    help="Select only transactions committed at or after TIME: 2026-12-22T14:03, 14:03, 'yesterday 14:03', or an age "
+    "such as 2h.",
 )  # fmt: skip
 until_option = click.option(
-    "--until", metavar="TIME", help="Only commits before TIME, as in --time 'Tuesday 14:00' --until 14:05."
+    "--until",
+    metavar="TIME",
+    help="Select only transactions committed before TIME, as in --time 'Tuesday 14:00' --until 14:05.",
 )
 source_option = click.option(
-    "--source", type=ServerAddress(), help="Where this machine reaches the source, if not at the nodes' address for it."
+    "--source",
+    type=ServerAddress(),
+    help="The address at which this command connects to the source, for example through a tunnel. By default, the "
+    "address that the Kingbus nodes use.",
 )
 
 

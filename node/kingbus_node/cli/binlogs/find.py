@@ -26,7 +26,8 @@ _FIELDS = ("file", "position", "gtid", "time", "microseconds")
 )  # fmt: skip
 @click.option(
     "--until", metavar="TIME",
-    help="End the range of --time before TIME, as in --time 'Tuesday 14:00' --until 14:05 (the same day).",
+    help="Together with --time, find the range of transactions that ends before TIME, as in --time 'Tuesday 14:00' "
+    "--until 14:05 (the same day).",
 )  # fmt: skip
 @click.option("--gtid", metavar="GTID", help="Find the transaction with this GTID.")
 @output_option

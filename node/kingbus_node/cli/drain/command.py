@@ -50,21 +50,27 @@ def render_hook(name: str) -> str:
 
 @click.command("drain")
 @click.argument("server", required=False, metavar="HOST:PORT", type=ServerAddress())
-@click.option("--undo", is_flag=True, help="End the drain without a restart. A switchover is not reversed.")
+@click.option(
+    "--undo",
+    is_flag=True,
+    help="Cancel the drain, and return the server to service without restarting it. A switchover that has already "
+    "happened is not reversed.",
+)
 @click.option(
     "--print",
     "printed",
     type=click.Choice(list(_HOOK_FILES)),
-    help="Print the shell script that drains a server at shutdown, the snippet that runs it, or the option file "
-    "for upgrades of Debian's mysql-server, and drain nothing.",
+    help="Drain nothing, and print a file that automates draining. `hook` is a shell script that drains the server at "
+    "shutdown. `systemd` and `kubernetes` are snippets that run that script. `upgrade` is a MySQL option file for "
+    "upgrades of Debian's mysql-server package.",
 )
 @click.option(
     "--wait",
     type=Duration(maximum=3600),
     default="20s",
     show_default=True,
-    help="If the cluster does not answer, how long a source gets for a switchover before this command fences it "
-    "(at most 1h).",
+    help="Applies only if the server is the source and Kingbus's admin API does not answer: how long to wait for the "
+    "cluster to switch over, before this command closes the server to applications anyway (at most 1h).",
 )
 @defaults_file_option
 @output_option
@@ -73,10 +79,13 @@ def render_hook(name: str) -> str:
 def drain_server(
     job: JobOptions, form: Format, server: Address | None, undo: bool, printed: str | None, wait: float
 ) -> None:
-    """Prepare a server for its shutdown: switch over if it is the source and a candidate is ready, and fence it.
+    """Take a database server out of service before you shut it down.
 
-    The server stays out until it has restarted, and then returns by itself. If the cluster cannot drain it, this
-    command logs in with --defaults-file and fences it. It is safe to run again.
+    If the server is the source and a failover candidate is ready, Kingbus first switches over to that candidate. It
+    then fences the server (closes it to applications). After its restart, the server returns to service automatically.
+
+    If the cluster cannot drain the server, this command logs in with --defaults-file and fences it directly. It is safe
+    to run the command again.
     """
     if printed is not None:
         if server is not None or undo:
