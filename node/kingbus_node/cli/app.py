@@ -44,6 +44,16 @@ _MODULES: Final = {
 }
 """For each command that is not defined here, the module of this package that defines it."""
 
+_SECTIONS: Final = {
+    "Set up a cluster": ("demo", "setup", "certs", "config", "node", "init"),
+    "Monitor and maintain the nodes": ("status", "members", "leader", "verify", "wait"),
+    "Replication and failover": ("source", "replicas", "candidates", "failover"),
+    "Binlogs, backups and recovery": ("binlogs", "archive", "backup", "restore"),
+    "Accounts": ("users", "passwords"),
+    "Utilities": ("gtid", "completion"),
+}
+"""The headings of ``kingbus --help``, with the commands under each."""
+
 
 class _LazyGroup(click.Group):
     """A group that imports commands on demand. It escapes control characters in errors, which may quote a server."""
@@ -61,6 +71,14 @@ class _LazyGroup(click.Group):
             for name in [cmd_name] if cmd_name in _MODULES else _MODULES:
                 self.add_command(getattr(importlib.import_module(f"kingbus_node.cli.{_MODULES[name]}"), name))
         return super().get_command(ctx, cmd_name)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        commands = filter(None, (self.get_command(ctx, name) for name in self.list_commands(ctx)))
+        summaries = {command.name: command.get_short_help_str() for command in commands}
+        width = max(map(len, self.commands))  # aligns the summaries of all sections
+        for heading, names in _SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
     def add_command(self, cmd: click.Command, name: str | None = None) -> None:
         add_examples(cmd)

@@ -33,7 +33,11 @@ kingbus completion bash
 kingbus config apply --dry-run
 kingbus config check --config /etc/kingbus/kingbus.yaml
 kingbus demo --flavor mariadb
+kingbus failover drain db1:3306
 kingbus failover off --dry-run
+kingbus failover promote db2:3306 --dry-run
+kingbus failover rejoin db1:3306 --rewind
+kingbus failover status
 kingbus gtid contains "$(kingbus gtid executed)" 3e11fa47-71ca-11e1-9e33-c80aa9429562:1-9104
 kingbus gtid executed
 kingbus gtid purged

@@ -1,17 +1,21 @@
-"""``kingbus failover``: turns failover off."""
+"""``kingbus failover``: turns failover off, and has aliases for the failover commands of ``kingbus source``."""
 
 from __future__ import annotations
 
+import copy
+import inspect
 import sys
 
 import click
 
+from kingbus_node.cli.aliases import FAILOVER_ALIASES
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.cli.prepare import WORK_LEFT
+from kingbus_node.cli.source import source
 
 
 @click.group()
@@ -21,6 +25,17 @@ def failover() -> None:
     To turn failover on, add the first candidate with `kingbus candidates add`. Except for `off`, these commands are
     aliases of `kingbus source` commands, which is the spelling that the manual uses.
     """
+
+
+def _alias(name: str, original: click.Command) -> click.Command:
+    alias = copy.copy(original)
+    alias.name = name
+    alias.help = f"{inspect.cleandoc(original.help or '')}\n\nThis is an alias of `kingbus source {original.name}`."
+    return alias
+
+
+for _name, _original in FAILOVER_ALIASES.items():
+    failover.add_command(_alias(_name, source.commands[_original]))
 
 
 @failover.command("off")

@@ -42,24 +42,25 @@ _OPTIONS: Final = (
     click.option("--from", "donor", type=ServerAddress(),
                  help="Copy the data from this running server (the source or a replica) instead of loading a backup."),
     click.option("--method", type=click.Choice(["auto", "clone", "dump"]), default="auto", show_default=True,
-                 help="Whether to copy the data as an SQL dump or with MySQL's clone plugin, which restarts the new server. "
-        "`auto` loads the newest backup of either kind. With --from, `auto` clones if both servers allow it."),
+                 help="Whether to copy the data as an SQL dump or with MySQL's clone plugin, which restarts the new "
+                 "server. `auto` loads the newest backup of either kind. With --from, `auto` clones if both servers "
+                 "allow it."),
     click.option("--backup", metavar="ID",
-        help="The ID of the backup to load, from `kingbus backup list`. By default, the newest one that is usable for "
-        "this server."),
+                 help="The ID of the backup to load, from `kingbus backup list`. By default, the newest one that is "
+                 "usable for this server."),
     click.option("--listen", type=ServerAddress(),
-                 help="To load a clone backup, the server connects to this command. This is the address on which the command "
-        "listens for it. By default, a free port of this machine."),
+                 help="To load a clone backup, the server connects to this command. This is the address on which the "
+                 "command listens for it. By default, a free port of this machine."),
     click.option("--config", metavar="FILE", type=FILE,
-                 help="A node's configuration file, or only its `archive` section, which says where the backups are stored. By "
-        "default, the settings in the cluster's directory."),
+                 help="A node's configuration file, or only its `archive` section, which says where the backups are "
+                 "stored. By default, the settings in the cluster's directory."),
     archive_option,
     click.option("--source-defaults-file", metavar="FILE", type=FILE,
                  help="A MySQL option file with the user and password for the source, if they differ from those in "
-        "--defaults-file."),
+                 "--defaults-file."),
     click.option("--node", "nodes", type=ServerAddress(), multiple=True,
-                 help="The Kingbus address that the server will replicate from, such as a load balancer in front of the nodes. "
-        "Repeatable. By default, the nodes' own addresses."),
+                 help="The Kingbus address that the server will replicate from, such as a load balancer in front of "
+                 "the nodes. Repeatable. By default, the nodes' own addresses."),
     accept_differences_option,
     connections_option,
 )  # fmt: skip

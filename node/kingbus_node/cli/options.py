@@ -39,7 +39,7 @@ directory_option = click.option(
     metavar="DIR",
     type=DIR,
     help="The directory with the cluster's configuration files, as written by `kingbus setup` (env "
-    "KINGBUS_CLUSTER_DIR, which `source DIR/env` sets).",
+    "KINGBUS_CLUSTER_DIR, which `. DIR/env` sets).",
 )
 """For commands that change a running cluster."""
 archive_option = click.option(

@@ -45,14 +45,14 @@ _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent"
 
 account_options = all_of(
     click.option("--user", metavar="NAME",
-                 help="The replication user with which the server logs in to Kingbus (see `kingbus users list`). By default, "
-        "repl."),
+                 help="The replication user with which the server logs in to Kingbus (see `kingbus users list`). By "
+                 "default, repl."),
     click.option("--password-file", metavar="FILE", type=FILE,
-                 help="A file with the password of the replication user (--user). By default, the password is read from the "
-        "cluster's directory."),
+                 help="A file with the password of the replication user (--user). By default, the password is read "
+                 "from the cluster's directory."),
     click.option("--node-ca", metavar="FILE", default="",
-                 help="The path, on the database server's host, of the CA file with which that server verifies the TLS "
-        "certificates of the Kingbus nodes."),
+                 help="The path, on the database server's host, of the CA file with which that server verifies the "
+                 "TLS certificates of the Kingbus nodes."),
 )  # fmt: skip
 """The options for the account with which a server replicates."""
 

@@ -1,4 +1,4 @@
-"""Renamed commands and options: both names work, and only the new one is in ``--help``."""
+"""Aliases and renamed commands and options: both names work, and a former name is not in ``--help``."""
 
 from __future__ import annotations
 
@@ -45,6 +45,26 @@ def test_both_names_send_the_same_command(command, new, old, expected):
 def test_help_shows_only_the_new_name(command, new, old):
     printed = run(NO_NODE, *command.split(), "--help")[1]
     assert (new in printed, old in printed) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("alias", "original"),
+    [
+        ("failover status", "source primary"),
+        ("failover promote db:1 --dry-run", "source promote db:1 --dry-run"),
+        ("failover drain --print hook", "source drain --print hook"),
+        ("failover rejoin db:1", "source rejoin db:1"),
+    ],
+)
+def test_failover_alias_behaves_like_the_source_command(alias, original):
+    def outcome(line):
+        commands = FakeCommands()
+        with serving(FakeNode(), commands=commands) as server:
+            return *run(f"http://{server.address}", *line.split()), commands.calls
+
+    expected = outcome(original)
+    assert expected[0] == 0
+    assert outcome(alias) == expected
 
 
 @pytest.mark.parametrize("option", ["--cache-dir", "--folder"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import shlex
 from collections.abc import Iterator
 
@@ -11,6 +12,7 @@ from support import golden
 from support.paths import ROOT
 
 from kingbus_node.cli import main
+from kingbus_node.cli.aliases import resolve_alias
 
 DOCS = ROOT / "docs/reference"
 
@@ -66,6 +68,8 @@ def section(path: tuple[str, ...], command: click.Command) -> str:
     context = click.Context(command, info_name=" ".join(path))
     help_text = "\n\n".join(map(paragraph, inspect.cleandoc(command.help or "").split("\n\n")))
     heading = "##" if len(path) == 2 else "###"
+    if (original := ("kingbus", *resolve_alias(path[1:]))) != path:
+        return f"{heading} `{' '.join(path)}`\n\nAn alias of [`{' '.join(original)}`](#{'-'.join(original)})."
     parts = [f"{heading} `{' '.join(path)}`", help_text]
     if not isinstance(command, click.Group):
         shown = [one for one in command.params if isinstance(one, click.Option) and one.name not in COMMON]
@@ -103,6 +107,12 @@ def test_every_command_has_an_example_that_parses() -> None:
             words = shlex.split(command.epilog.splitlines()[-1])
             assert words[: len(path)] == list(path)
             command.make_context(" ".join(path), words[len(path) :])
+
+
+def test_help_lists_every_command_once_under_a_heading() -> None:
+    context = click.Context(main)
+    sections = main.get_help(context).partition("\nSet up a cluster:")[2]
+    assert sorted(re.findall(r"^  (\w+)  +\w", sections, re.MULTILINE)) == main.list_commands(context)
 
 
 def test_every_promised_command_exists() -> None:

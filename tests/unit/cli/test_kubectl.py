@@ -238,6 +238,16 @@ def test_kubectl_completes_commands(kubectl: Kubectl) -> None:
     assert offered("leader", "t") == ["transfer"]
 
 
+def test_failover_alias_runs_where_the_source_command_does(kubectl: Kubectl) -> None:
+    def outcome(group: str) -> tuple[int, str, str]:
+        done = kubectl.run(group, "-n", "shop", "rejoin", "db1:3307", "--rewind", "--save-dir=.", "--manifest")
+        return done.returncode, done.stdout, done.stderr
+
+    expected = outcome("source")
+    assert "--save-dir" in expected[2], "the plugin has tried to make it a Job"
+    assert outcome("failover") == expected
+
+
 def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, click.Command]]:
     yield path.strip(), command
     context = click.Context(command)

@@ -93,7 +93,7 @@ def test_semi_sync_is_not_reported_as_off_while_the_source_is_disconnected():
 
 def test_command_lists_in_help_are_not_truncated():
     for group in ((), ("binlogs",)):
-        listed = run("http://127.0.0.1:1", *group, "--help")[1].partition("Commands:")[2]
+        listed = run("http://127.0.0.1:1", *group, "--help")[1].partition("Show this message and exit.")[2]
         assert listed
         assert "..." not in listed
 

@@ -15,6 +15,7 @@ import click
 from click.shell_completion import ShellComplete
 
 from kingbus_node.cli import main as kingbus
+from kingbus_node.cli.aliases import resolve_alias
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest
 from kingbus_node.cli.kubectl.cluster import fail, find_cluster, print_error
@@ -57,7 +58,7 @@ def parser() -> argparse.ArgumentParser:
     result.add_argument("--pod", help="the pod to use, or `leader`")
     place = result.add_mutually_exclusive_group()
     place.add_argument("--local", action="store_true", help="run a long command on this machine, not as a Job")
-    place.add_argument("--manifest", action="store_true", help="print a long command's Job, and start nothing")
+    place.add_argument("--manifest", action="store_true", help="print a long command's Job without starting it")
     result.add_argument("--tool-image", metavar="IMAGE", help="the image from which a Job takes the mysql client")
     result.add_argument("-n", "--namespace", help="passed to kubectl")
     for name in ("--context", "--kubeconfig", "--as"):
@@ -68,6 +69,7 @@ def parser() -> argparse.ArgumentParser:
 def _run(arguments: Sequence[str]) -> int:
     TYPED.set(arguments)
     options, words = parser().parse_known_args(arguments)
+    words = resolve_alias(words)
     if not words or words[0] in ("-h", "--help"):
         parser().print_help()
         return 0
