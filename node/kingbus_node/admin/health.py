@@ -22,6 +22,7 @@ from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.raft.pace import Slowness
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
 from kingbus_node.store.entry import Json
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import encode
 
 WITH_FINDINGS: Final = "findings"
@@ -247,12 +248,12 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
         elif (rejoin := server.rejoin) is not None and not rejoin.state.is_closed and rejoin.reason:
             yield Finding(f"{name} {summarize_rejoin(rejoin)}", rejoin.reason, rejoin.advice)
         elif server.errant_gtids:
-            advice = f"Run `kingbus source rejoin {server.server} --rewind`, or {_RETIRE_ADVICE}"
+            advice = f"Run {suggest('source rejoin', server.server, '--rewind')}, or {_RETIRE_ADVICE}"
             yield Finding(f"{name} has errant transactions", server.errant_gtids, advice)
         elif server.state == "detached" and server.obstacle:
             yield Finding(f"{name} cannot become a replica", f"it {server.obstacle}")
         elif server.state == "detached":
-            advice = f"Run `kingbus source rejoin {server.server}`, or {_RETIRE_ADVICE}"
+            advice = f"Run {suggest('source rejoin', server.server)}, or {_RETIRE_ADVICE}"
             if server.role == "candidate":  # rejoining would leave out the data that is older than the binlogs
                 advice += f". {describe_refill(server.server)} instead"
             yield Finding(f"{name} is not a replica", advice=advice)

@@ -11,6 +11,7 @@ from typing import Final
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
@@ -54,7 +55,7 @@ class ExistingArchives(Background):
             warning = (
                 f"{self._settings.url} already holds binlogs ({', '.join(self._names)}). This cluster does not serve "
                 "them, and starts a second archive there. To continue the old one instead, stop this node, empty its "
-                f"data directory, and run `kingbus init --from-archive --archive {name}`"
+                f"data directory, and run {suggest('init --from-archive --archive', name)}"
             )
             return [warning]
         return [f"could not check whether the archive already holds binlogs: {self._error}"] if self._error else []

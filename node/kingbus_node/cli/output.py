@@ -19,6 +19,8 @@ from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderR
 from rich.table import Table
 from rich.text import Text
 
+from kingbus_node.cli.typed import spelling
+
 Format = Literal["table", "json", "yaml"]
 
 output_option = click.option(
@@ -41,7 +43,6 @@ _DROP_ORDER = ("admin", "priority", "closed", "version", "user", "server id", "s
 """The columns to drop on a narrow terminal, in this order. After them, columns are dropped from the right."""
 _GAP = 2
 _AFTER_COMMA = re.compile(r",(?=\S)")
-_PLUGIN_COMMAND = re.compile(r"`kingbus (?=(?:binlogs|candidates|failover|replicas|restore --into|source|status)\b)")
 _BIDI_CONTROLS = (0x61C, 0x200E, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x206A))
 """Bidirectional controls and Unicode line separators, with which one name could pose as another."""
 _CONTROLS: Mapping[int, str] = {
@@ -54,21 +55,14 @@ _CONTROLS_IN_JSON: Mapping[int, str] = {
 }  # json escapes the others
 
 
-def printable(value: str, *, lines: bool = False) -> str:
+def escaped(value: str, *, lines: bool = False) -> str:
     """Escape control characters, so that a server cannot move the cursor or forge rows. `lines` keeps newlines."""
-    return _as_typed(value).translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
+    return value.translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
 
 
-def _as_typed(text: str) -> str:
-    """Spell the commands in a message as the user of ``kubectl kingbus`` must type them."""
-    return _PLUGIN_COMMAND.sub(f"`{program()} ", text) if "`kingbus " in text else text
-
-
-def program() -> str:
-    """Return the words with which the user's commands begin."""
-    context = click.get_current_context(silent=True)
-    is_plugin = context is not None and context.find_root().info_name == "kubectl kingbus"
-    return "kubectl kingbus" if is_plugin else "kingbus"
+def printable(message: str, *, lines: bool = False) -> str:
+    """Escape a message, and spell its suggested commands for this user. For SQL and row data, use `escaped`."""
+    return escaped(spelling().message(message) if "`" in message else message, lines=lines)
 
 
 def as_json(value: object, *, indent: int | None = None) -> str:
@@ -150,7 +144,7 @@ def print_data(response: object, form: Format) -> None:
         import yaml
 
         printed = yaml.safe_dump(response, sort_keys=False, allow_unicode=True)
-        if printable(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
+        if escaped(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
             printed = yaml.safe_dump(response, sort_keys=False)
         click.echo(printed, nl=False)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,6 +14,7 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.passwords.changes import RotatedSecret
@@ -111,9 +111,7 @@ def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
         users = f", and may be in use by {describe_readers(kept.old_readers)}" if kept.old_readers else ""
         replicas = " With --replica HOST:PORT, that also gives a replica the new one." if kept.old_readers else ""
         yield f"The old password of {kept.name} stays valid{users}."
-        program = "kubectl kingbus" if any(place.command for place in kept.places) else "kingbus"
-        command = f"{program} passwords discard {shlex.quote(kept.name)}"
-        yield f"When its clients have the new one, run `{command}`.{replicas}"
+        yield f"When its clients have the new one, run {suggest('passwords discard', kept.name)}.{replicas}"
 
 
 @passwords.command()

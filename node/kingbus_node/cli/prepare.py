@@ -16,7 +16,9 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import DIRECTORY, ServerAddress, defaults_file_option, new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
+from kingbus_node.cli.typed import spelling
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
@@ -135,20 +137,20 @@ def _next_commands(result: PrepareResult) -> Iterator[str]:
     from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 
     files, source = result.files, result.servers[0].address
-    to = "" if files.directory == Path(DIRECTORY) else f" --to {shlex.quote(str(files.directory))}"
-    program, is_kubernetes = "kingbus", kubernetes.has_manifests(files.directory)
+    to = () if files.directory == Path(DIRECTORY) else ("--to", files.directory)
+    is_kubernetes = kubernetes.has_manifests(files.directory)
+    spell = (FOR_PLUGIN if is_kubernetes and not spelling().is_plugin else spelling()).command
     if is_kubernetes:
-        program = "kubectl kingbus"
         yield f"kubectl apply -f {shlex.quote(str(files.directory / MANIFESTS))}"
     elif result.is_running:
-        yield f"kingbus config apply{to}    # if the nodes lack these files"
+        yield f"{spell(suggest('config apply', *to))}    # if the nodes lack these files"
     elif files.hosts:
-        yield f"kingbus config apply --start{to}"
+        yield spell(suggest("config apply --start", *to))
     else:
-        yield f"kingbus node --config {shlex.quote(str(files.home / CONFIGURATION))}    # one node here, or:"
-        yield f"kingbus setup HOST HOST HOST{to}"
-    account = f"--user {REPLICAS_USER} --password-file {shlex.quote(str(files.home / REPLICAS_PASSWORD))}"
+        yield f"{spell(suggest('node --config', files.home / CONFIGURATION))}    # one node here, or:"
+        yield spell(suggest("setup HOST HOST HOST", *to))
+    account = "--user", REPLICAS_USER, "--password-file", files.home / REPLICAS_PASSWORD
     for address in result.empty:
-        yield f"{program} replicas add {shlex.quote(str(address))} --from {shlex.quote(str(source))}{to}"
+        yield spell(suggest("replicas add", address, "--from", source, *to))
     for address in result.direct:
-        yield f"{program} source rejoin {shlex.quote(str(address))} --rewind {account}"
+        yield spell(suggest("source rejoin", address, "--rewind", *account))

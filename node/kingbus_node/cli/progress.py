@@ -48,7 +48,7 @@ class Progress(Observer):
             self._server = server
             click.echo(f"-- On {output.printable(str(server))}:", err=not self.prints_script)
         for statement in statements:
-            click.echo(f"{output.printable(statement, lines=True)};", err=not self.prints_script)
+            click.echo(f"{output.escaped(statement, lines=True)};", err=not self.prints_script)
 
     def check_interrupt(self, seconds: float = 0.0) -> None:
         if self._signal.wait(seconds):

@@ -41,6 +41,7 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.replicas import add_connected
+from kingbus_node.util.suggestions import suggest
 
 
 @click.command()
@@ -203,10 +204,10 @@ def missing_rows(source: Source) -> dict[str, str]:
     rows = {
         "Missing": f"{counted(missing.count, 'transaction')} on {missing.endpoint}: {text(missing.gtids)}",
         **({"Reused": f"for other transactions there: {missing.reused}"} if missing.reused else {}),
-        "Save them": text(missing.save),
+        "Save them": _as_typed(missing.save),
     }
     for number, way in enumerate(missing.ways, 1):
-        rows |= {f"Option {number}": way.text, f"Command {number}": text(way.command)}
+        rows |= {f"Option {number}": way.text, f"Command {number}": _as_typed(way.command)}
     return rows
 
 
@@ -261,7 +262,7 @@ def _saved_errant_rows(saved: Sequence[SavedErrant]) -> dict[str, str]:
     more = f". For {len(others)} more, run `kingbus source errant list`" if others else ""
     return {
         "Undone": f"{counted(newest.transactions, 'errant transaction')} of {newest.server}, saved "
-        f"{saved_where(newest)}: `kingbus source errant fetch {newest.id}`{more}"
+        f"{saved_where(newest)}: {suggest('source errant fetch', newest.id)}{more}"
     }
 
 
@@ -332,3 +333,8 @@ def _format_storage(storage: Storage) -> str:
         f"oldest {ago(storage.oldest) if storage.oldest else '-'}, {size(storage.free_bytes)} free"
         + (f", {storage.damaged} CORRUPT" if storage.damaged else "")
     )
+
+
+def _as_typed(command: str | None) -> str:
+    """Spell a command that a node reports in a field of its own, and not within a message."""
+    return text(f"`{command}`")[1:-1] if command else "-"

@@ -1,7 +1,8 @@
-"""Keeps the user's command line, so that a message can repeat it with a further option."""
+"""Keeps the user's command line, so that a suggested command can repeat it or its options."""
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Sequence
 from contextvars import ContextVar
@@ -9,12 +10,28 @@ from typing import Final
 
 import click
 
+from kingbus_node.util.suggestions import Spelling, Suggestion
+
 TYPED: Final[ContextVar[Sequence[str]]] = ContextVar("typed")
 """The words after the program's name. ``kubectl kingbus`` sets it, because it passes other words on."""
 
-KUBECTL_OPTIONS: Final = ("-c", "--cluster", "-n", "--namespace", "--context", "--kubeconfig", "--as")
-CLUSTER_OPTIONS: Final = (*KUBECTL_OPTIONS, "--admin", "--token-file", "--ca-file")
-"""Those that choose the cluster. A suggested command repeats them, or it might change another one."""
+PLUGIN_OPTIONS_VARIABLE: Final = "KINGBUS_PLUGIN_OPTIONS"
+"""Tells a command in a pod that its user has typed ``kubectl kingbus``, and with which options."""
+
+_KUBECTL_OPTIONS: Final = (("-c", "--cluster"), ("-n", "--namespace"), ("--context",), ("--kubeconfig",), ("--as",))
+_CLUSTER_OPTIONS: Final = {
+    "url": "--admin",
+    "token_file": "--token-file",
+    "ca_file": "--ca-file",
+    "directory": "--to",
+    "config": "--config",
+    "archive": "--archive",
+    "defaults_file": "--defaults-file",
+}
+"""The options that choose a cluster or log in to it, by the names of their parameters. A suggested command repeats
+them, or it might change another cluster."""
+_FOR_ANOTHER_NODE: Final = ("init", "members")
+"""Messages say on which node to run these commands, and that need not be the node of --admin."""
 
 
 def remember_words(context: click.Context, words: Sequence[str]) -> None:
@@ -31,12 +48,56 @@ def typed_arguments() -> list[str]:
     return words
 
 
-def typed_options(names: Sequence[str]) -> str:
-    """Return those of these options that were typed, with their values, as text to append to a shell command."""
-    words, found = iter(typed_arguments()), []
+def spelling() -> Spelling:
+    """Return how this user types commands: with which program, and with which options for the cluster."""
+    context = click.get_current_context(silent=True)
+    if (passed_on := os.environ.get(PLUGIN_OPTIONS_VARIABLE)) is not None:
+        return _plugin_spelling(shlex.split(passed_on))
+    if (words := TYPED.get(None)) is not None:
+        return _plugin_spelling(words)
+    if context is None or "KUBERNETES_SERVICE_HOST" in os.environ:  # the reader of a pod's log lacks its files
+        return Spelling()
+    root, typed = context.find_root(), context.meta.get(__name__, ())
+
+    def cluster_options(suggestion: Suggestion) -> list[str]:
+        if suggestion.words[0] in _FOR_ANOTHER_NODE:
+            return []
+        shared = _cluster_options_of(root, typed) & _cluster_options_of(root, suggestion.words)
+        return _missing_options(typed, [(option,) for option in shared], suggestion.words)
+
+    return Spelling(cluster_options=cluster_options)
+
+
+def plugin_options() -> str:
+    """Return the value of `PLUGIN_OPTIONS_VARIABLE` for a command that the plugin runs in a pod."""
+    return shlex.join(_missing_options(TYPED.get(), _KUBECTL_OPTIONS, ()))
+
+
+def _plugin_spelling(typed: Sequence[str]) -> Spelling:
+    return Spelling(is_plugin=True, cluster_options=lambda one: _missing_options(typed, _KUBECTL_OPTIONS, one.words))
+
+
+def _cluster_options_of(root: click.Context, words: Sequence[str]) -> set[str]:
+    """Return those of the cluster's options that the command in `words` accepts."""
+    command = root.command
+    for word in words:
+        if isinstance(command, click.Group) and word in command.list_commands(root):
+            command = command.get_command(root, word) or command
+    return {one.opts[0] for one in command.params if (one.name, one.opts[0]) in _CLUSTER_OPTIONS.items()}
+
+
+def _missing_options(typed: Sequence[str], options: Sequence[Sequence[str]], present: Sequence[str]) -> list[str]:
+    """Return the typed options, with their values, that are not in `present`. Each option is given by its names."""
+    given = set(map(_option_name, present))
+    names = {name for option in options if given.isdisjoint(option) for name in option}
+    words, found = iter(typed), []
     for word in words:
         if word in names:
             found += [word, next(words, "")]
-        elif word.partition("=")[0] in names or word[:2] in names:
+        elif _option_name(word) in names:
             found.append(word)
-    return "".join(f" {shlex.quote(word)}" for word in found)
+    return found
+
+
+def _option_name(word: str) -> str:
+    return word.partition("=")[0] if word.startswith("--") else word[:2]

@@ -17,6 +17,7 @@ from typing import Final
 
 from kingbus_node.store.metadata import Changes, FilteredReplica, Metadata, without_member
 from kingbus_node.util.eviction import choose_eviction
+from kingbus_node.util.suggestions import suggest
 
 MAX_RECORDED: Final = 500
 """Some CDC clients take a new identity for each connection, and every segment's header repeats the metadata."""
@@ -35,8 +36,8 @@ class Doubt(StrEnum):
 
     def describe(self, server: object, source: object) -> str:
         """Return the reason and its remedy, to follow the server's name."""
-        verify = f"`kingbus replicas verify {server} --clear-mark`"
-        rebuild = f"`kingbus source rejoin {server} --rebuild --from {source}`"
+        verify = suggest("replicas verify", server, "--clear-mark")
+        rebuild = suggest("source rejoin", server, "--rebuild", "--from", source)
         if self is Doubt.DIFFERS:
             return f"differs from the source. Rebuild it with {rebuild}, or repair it and run {verify}"
         if self is Doubt.IMPORT:
@@ -71,7 +72,7 @@ class Filtered:
             return f"is set up as a filtered replica: its user {self.user} has a table filter. Give it another user"
         return (
             f"is a filtered replica: it has replicated as {self.user} with a table filter, so it lacks rows. {remedy}. "
-            f"If its data was replaced since, run `kingbus replicas forget {self.replica} --filtered`"
+            f"If its data was replaced since, run {suggest('replicas forget', self.replica, '--filtered')}"
         )
 
 

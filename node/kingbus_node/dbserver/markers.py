@@ -13,6 +13,7 @@ from typing import Final
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.variables import read_persisted
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.util.suggestions import suggest
 
 PROVISION_LOCK: Final = "kingbus_provision"
 """The named lock that a command holds while it changes a server with the DBA's account."""
@@ -41,8 +42,8 @@ class Mark(StrEnum):
 
     def remedy(self, server: object) -> str:
         if self is Mark.DIFFERS:
-            return f"Rebuild it, or repair it and run `kingbus replicas verify {server} --clear-mark`"
-        return f"Run `kingbus replicas verify {server} --clear-mark`"
+            return f"Rebuild it, or repair it and run {suggest('replicas verify', server, '--clear-mark')}"
+        return f"Run {suggest('replicas verify', server, '--clear-mark')}"
 
 
 def has_unfinished_work(server: Queries) -> bool:
@@ -74,7 +75,7 @@ def has_placeholder(server: Queries) -> bool:
 
 def replace_command(server: object) -> str:
     """Name the one command that makes a candidate of a server that has lost its disk, whatever it has got since."""
-    return f"`kingbus candidates add {server} --replace`"
+    return str(suggest("candidates add", server, "--replace"))
 
 
 def read_marks(server: Queries) -> tuple[Mark, ...]:

@@ -11,6 +11,7 @@ from kingbus_node.cluster.filtered_replicas import replica_id
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.observation import Observation
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 
 def stale_login(seen: Observation, status: PolledServer) -> str | None:
@@ -30,7 +31,7 @@ def login_problems(seen: Observation) -> list[str]:
 def _describe(cause: str, endpoint: Address, user: str) -> str:
     match cause:
         case StaleLogin.PASSWORD:
-            return f"its password for {user} is no longer valid. Run `kingbus source rejoin {endpoint}`"
+            return f"its password for {user} is no longer valid. Run {suggest('source rejoin', endpoint)}"
         case StaleLogin.AUTH_STRING:
             return f"the auth_string of {user} has changed. Set the new password in its replication channel"
         case StaleLogin.PRIVILEGE:

@@ -30,6 +30,7 @@ from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +171,7 @@ class Observation:
         upstream, own_id = status.upstream, self.config.serve.server_id
         users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
         found = find_filtered(self.metadata, status.identity.key, users, self.filtered_users)
-        return None if found is None else found.describe(f"Run `kingbus source rejoin {endpoint} --rebuild`")
+        return None if found is None else found.describe(f"Run {suggest('source rejoin', endpoint, '--rebuild')}")
 
     def sign_of_drift(self, endpoint: Address, status: PolledServer) -> Doubt | None:
         """Return what a candidate's poll shows that can make it lack rows, whatever its GTIDs say later."""

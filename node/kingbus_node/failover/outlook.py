@@ -34,6 +34,7 @@ from kingbus_node.failover.state import read_fallback
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 BEHIND: Final = "a failover to it loses nothing, but writes wait until it has caught up"
 
@@ -282,4 +283,4 @@ def rewind_first(servers: Sequence[ServerHealth]) -> str:
         return ""
     by_hand = (server for server in others if server.rejoin is None or not _needs_no_command(server.rejoin))
     errant = next((server for server in by_hand if server.errant_gtids), None)
-    return "" if errant is None else f"`kingbus source rejoin {errant.server} --rewind`, and then "
+    return "" if errant is None else f"{suggest('source rejoin', errant.server, '--rewind')}, and then "

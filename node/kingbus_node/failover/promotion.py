@@ -32,6 +32,7 @@ from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
@@ -439,7 +440,7 @@ class PromotionRunner:
                     rejoin_server(self._topology, leader_term, old, server)
         except (ServerError, CommandRejected) as error:
             if str(old) not in self._topology.metadata.drained:  # or else it may just have stopped, and returns later
-                progress.warnings.append(f"`kingbus source rejoin {old}` remains to be done: {error}")
+                progress.warnings.append(f"{suggest('source rejoin', old)} remains to be done: {error}")
 
     def _fence_if_drained(self, leader_term: LeaderTerm, old: Address) -> bool:
         """Return whether the old source is drained. It then rejoins later, but its clients must move on now."""

@@ -25,6 +25,7 @@ from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON"
 """Writes to a candidate would be errant transactions, which block its promotion."""
@@ -81,7 +82,7 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     if str(endpoint) in state.metadata.skipped:
         yield (
             "has run with the source's server_id, and so has skipped the source's transactions: give it another "
-            f"server_id, and run `kingbus source rejoin {endpoint} --rebuild`"
+            f"server_id, and run {suggest('source rejoin', endpoint, '--rebuild')}"
         )
     if lost := why_not_replica(endpoint, status, state):
         yield lost
@@ -120,7 +121,7 @@ def why_stranger(endpoint: Address, status: PolledServer, state: LogState) -> st
 
 
 def describe_errant(endpoint: Address, errant: str) -> str:
-    return f"has errant transactions: {errant}. To undo them, run `kingbus source rejoin {endpoint} --rewind`"
+    return f"has errant transactions: {errant}. To undo them, run {suggest('source rejoin', endpoint, '--rewind')}"
 
 
 def why_marked(endpoint: Address, status: PolledServer) -> str | None:
@@ -137,24 +138,24 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
     if may_be_empty(status, state):
         return (
             "may lack the source's data: it is not a replica, and neither has GTIDs to compare yet. If it is empty, "
-            f"fill it with `kingbus replicas add {endpoint}`"
+            f"fill it with {suggest('replicas add', endpoint)}"
         )
     former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
     skips = f"has the same server_id {status.identity.server_id} as"
     if former != status.identity.key and former == source_identity(state):
         return (
             f"{skips} the source, and would silently skip its transactions. Give it another server_id, and run "
-            f"`kingbus source rejoin {endpoint} --rebuild`"
+            f"{suggest('source rejoin', endpoint, '--rebuild')}"
         )
     if former != status.identity.key and _lacks_writes_of(former, status, state):
         return (
             f"{skips} a former source ({former}), and would silently skip that server's transactions. Run "
-            f"`kingbus source rejoin {endpoint} --rebuild`"
+            f"{suggest('source rejoin', endpoint, '--rebuild')}"
         )
     if lost := compare(status.gtids, state).lost_own_writes(status.identity):
         return (
             f"has lost transactions that it wrote itself, and would skip them as a replica: {lost.to_json()}. "
-            f"Run `kingbus source rejoin {endpoint} --rewind`, or else --rebuild"
+            f"Run {suggest('source rejoin', endpoint, '--rewind')}, or else --rebuild"
         )
     return None
 

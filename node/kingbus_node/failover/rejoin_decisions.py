@@ -19,6 +19,7 @@ from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import why_no_failover, why_not_replica
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 _MAX_RETRY_DELAY: Final = 300
 _MAX_REASON: Final = 600  # characters; the metadata is repeated in every segment
@@ -115,7 +116,7 @@ def _closed(seen: Observation, endpoint: Address, status: PolledServer) -> Rejoi
 
 def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> RejoinDecision:
     """Decide about a server that is up, and due for an attempt."""
-    upstream, command = status.upstream, f"`kingbus source rejoin {endpoint} --rewind`"
+    upstream, command = status.upstream, suggest("source rejoin", endpoint, "--rewind")
     if upstream is not None and is_taken_over(seen, endpoint, upstream):
         return RejoinDecision(RejoinState.WAITING, "its replication was stopped or repointed", f"Run {command}")
     if upstream is not None and not _is_unfinished(status):
@@ -159,5 +160,5 @@ def why_not_clean(seen: Observation, endpoint: Address, status: PolledServer) ->
 
 
 def after_failure(endpoint: Address, error: object) -> RejoinDecision:
-    advice = f"Kingbus will try again. Or run `kingbus source rejoin {endpoint} --rewind`"
+    advice = f"Kingbus will try again. Or run {suggest('source rejoin', endpoint, '--rewind')}"
     return RejoinDecision(RejoinState.FAILED, str(error), advice)

@@ -8,6 +8,7 @@ from typing import Final
 from kingbus_node.config.schema import Config
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import Metadata
+from kingbus_node.util.suggestions import suggest
 
 _PAGE: Final = "docs/tasks/recover-from-total-loss.md"
 
@@ -38,7 +39,7 @@ def describe_recovery(config: Config) -> str:
     """Return the two ways forward for a cluster that continues an archive whose history no server has."""
     server = config.source.endpoints[0]
     return (
-        f"To recover a lost database, run `kingbus restore --into {server}`, and then `kingbus source switch "
-        f"{server}`. To start a new history without the archived data, run `kingbus source switch {server} "
-        f"--reset-log`. See {_PAGE}"
+        f"To recover a lost database, run {suggest('restore --into', server)}, and then "
+        f"{suggest('source switch', server)}. To start a new history without the archived data, run "
+        f"{suggest('source switch', server, '--reset-log')}. See {_PAGE}"
     )

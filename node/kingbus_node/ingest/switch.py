@@ -44,6 +44,7 @@ from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger(__name__)
 
@@ -165,8 +166,8 @@ class SourceSwitcher:
         wanted = self._settings_after(changes).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
             raise CommandRejected(
-                f"source.failover is on, and a switch would leave {current} writable. Use `kingbus source promote "
-                f"{wanted[0]}`, or set source.failover.mode to off first"
+                f"source.failover is on, and a switch would leave {current} writable. Use "
+                f"{suggest('source promote', wanted[0])}, or set source.failover.mode to off first"
             )
 
     def _settings_after(self, changes: Mapping[str, Json]) -> SourceSettings:
@@ -282,7 +283,7 @@ class SourceSwitcher:
             if reader.server_id == result.info.server.server_id:
                 raise CommandRejected(
                     f"{result.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "
-                    f"with the same server_id {reader.server_id}, run `kingbus replicas kill {reader.identity}`, "
+                    f"with the same server_id {reader.server_id}, run {suggest('replicas kill', reader.identity)}, "
                     "or switch with --force"
                 )
 

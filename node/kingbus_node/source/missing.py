@@ -27,6 +27,7 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import LogState
+from kingbus_node.util.suggestions import Spelling, suggest
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +76,7 @@ class MissingFinder:
         # Applied to one member of a Galera cluster, another's local write would stop the next change of member too.
         if gap.reused == "" and not other_members_domains(executed_from_json(info.flavor, error.missing), info):
             ways.insert(0, _apply(gap.file, state, info, dumps))
-        save = f"kingbus binlogs export --missing --to {gap.file}"
+        save = Spelling().command(suggest("binlogs export --missing --to", gap.file))
         return MissingTransactions(str(dumps.endpoint), gap.gtids, gap.count, gap.reused or "", save, tuple(ways))
 
     def _find_reused(self, missing: str, info: SourceInfo, dumps: ExtraDumps) -> str | None:
@@ -169,4 +170,4 @@ def _apply(file: str, state: LogState, info: SourceInfo, dumps: ExtraDumps) -> W
 def _switch(dumps: ExtraDumps, *options: str) -> str:
     """Return the command that switches to the refused server, and keeps the other endpoints."""
     endpoints = dict.fromkeys((dumps.endpoint, *dumps.settings.endpoints))
-    return shlex.join(("kingbus", "source", "switch", *map(str, endpoints), *options))
+    return Spelling().command(suggest("source switch", *endpoints, *options))

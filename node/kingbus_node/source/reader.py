@@ -38,6 +38,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.threads import in_thread
 
 logger = logging.getLogger(__name__)
@@ -295,6 +296,6 @@ def _advice(error: Refused, endpoint: Address, *, by_position: bool) -> str:
         # Files and positions differ. Only an administrator can tell whether the GTIDs denote the same transactions.
         return (
             " (If this is the correct server and it has lost no data, run "
-            f"`kingbus source switch {endpoint}` to resume by GTID.)"
+            f"{suggest('source switch', endpoint)} to resume by GTID.)"
         )
     return ""

@@ -23,6 +23,7 @@ from kingbus_node.dbserver.errors import (
 )
 from kingbus_node.source.errors import Diverged, PositionGone
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.wire.errors import ErrorCode
 
 ANONYMOUS_WHILE_ON: Final = (
@@ -108,7 +109,7 @@ def login_advice(error: Exception, endpoint: Address, *, has_logged_in: bool, ha
             ". If another server has this address now, as after the loss of a volume, the source is down: run "
             "`kingbus source promote`. Otherwise restore the cluster's account or the server's key"
         )
-    prepare = f"run `kingbus source prepare {endpoint} --to DIR` with the directory of the cluster's files"
+    prepare = f"run {suggest('source prepare', endpoint, '--to', 'DIR')} with the directory of the cluster's files"
     if isinstance(error, UnknownKeyError):
         return (
             f". A new primary has another key, and may lack the account too: {prepare}, and give every node the "

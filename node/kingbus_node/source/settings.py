@@ -24,6 +24,7 @@ from kingbus_node.config.schema import Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
 from kingbus_node.store.metadata import Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compression", "tls", "start", "retry")
 """The keys of `config.SourceSettings` that the cluster metadata stores; of ``tls`` only the mode."""
@@ -151,7 +152,7 @@ def override_warnings(config: Config, metadata: Metadata) -> list[str]:
         known = {**known, "start": local["start"]}
     return [
         f"source.{key} is {_format(local[key])} in the configuration file, but the cluster uses {_format(known[key])}. "
-        f"The file applies only to new clusters: use `kingbus source {'switch' if key == 'endpoints' else 'set'}`"
+        f"The file applies only to new clusters: use {suggest('source', 'switch' if key == 'endpoints' else 'set')}"
         for key in KEYS
         if key in known and known[key] != local[key] and not (key == "endpoints" and _was_promoted(config, known[key]))
     ]

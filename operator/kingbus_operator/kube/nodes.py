@@ -15,6 +15,7 @@ from typing import Self
 
 import aiohttp
 
+from kingbus_node.util.suggestions import FOR_PLUGIN
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import ADMIN_PORT
 from kingbus_operator.kube.client import read
@@ -115,7 +116,7 @@ class HttpNodes:
         response = await self._call(target, "POST", "/v1/init", body)
         if dig(response, "fetching"):
             raise NodeError(f"{target.host} is still reading the archive")
-        return [*map(_for_plugin, filter(None, map(_text, dig_list(response, "warnings")[:_MAX_WARNINGS])))]
+        return [*map(FOR_PLUGIN.message, filter(None, map(_text, dig_list(response, "warnings")[:_MAX_WARNINGS])))]
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         """Add a member, and wait until the change is in the log."""
@@ -218,7 +219,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         replicas=len(dig_list(status, "replicas")),
         protected=_parse_protection(status.get("protected")),
         archive=_archive(status.get("archive")),
-        health=(state, _for_plugin(text)) if state and text else None,
+        health=(state, FOR_PLUGIN.message(text)) if state and text else None,
         version=_text(status.get("version")),
         cluster=_text(status.get("cluster_id")) or "",
         incarnation=_text(status.get("disk")) or "",
@@ -287,12 +288,7 @@ def _config(status: object) -> ConfigView | None:
 def _parse_protection(status: object) -> tuple[str, str] | None:
     state = _text(dig(status, "state"))
     why = "; ".join(map(str, dig_list(status, "reasons")[:20]))
-    return None if state is None else (state, _for_plugin(why)[:_MAX_TEXT_LENGTH])
-
-
-def _for_plugin(text: str) -> str:
-    """Spell the commands in a node's advice as they are typed on Kubernetes."""
-    return text.replace("`kingbus ", "`kubectl kingbus ")
+    return None if state is None else (state, FOR_PLUGIN.message(why)[:_MAX_TEXT_LENGTH])
 
 
 def _archive(status: object) -> ArchiveView | None:
@@ -305,7 +301,7 @@ def _archive(status: object) -> ArchiveView | None:
         last_backup=_moment(status.get("last_backup")),
         last_backup_id=_text(status.get("last_backup_id")),
         foreign=_text(", ".join(map(str, _last(status.get("foreign"))))),
-        choices=_for_plugin(_text(status.get("choices")) or ""),
+        choices=FOR_PLUGIN.message(_text(status.get("choices")) or ""),
     )
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from kingbus_node.util.suggestions import FOR_PLUGIN
 from kingbus_operator.api.types import AutoFill, Json
 from kingbus_operator.build.common import Inputs, digest, manifest, with_metadata
 from kingbus_operator.build.configmap import address
@@ -138,7 +139,7 @@ def _error(job: JobView) -> str:
                 text = log.rpartition("\nError: " if "\nError: " in log else "\n")[2]
                 if code != 1 or not text:
                     text = f"its pod ended with code {code} ({dig(ended, 'reason')})"
-                return " ".join(text.replace("`kingbus ", "`kubectl kingbus ").split())[:_MAX_ERROR_LENGTH].rstrip(".")
+                return " ".join(FOR_PLUGIN.message(text).split())[:_MAX_ERROR_LENGTH].rstrip(".")
     return "its pod was deleted or evicted"
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 from kingbus_operator.api.types import Json, Source
 from kingbus_operator.build.configmap import address
 from kingbus_operator.planning.actions import Event
@@ -48,7 +49,9 @@ def _rejoin(rejoin: RejoinView) -> Json:
 def _saved(saved: SavedErrantView) -> Json:
     place = f"in {saved.archive}" if saved.archive else f"on the volumes of {', '.join(saved.nodes)}"
     count = f"{saved.transactions} errant transaction{'' if saved.transactions == 1 else 's'}"
-    text = f"saved {count} of {saved.server} {place}: run `kubectl kingbus source errant fetch {saved.id}`"
+    text = (
+        f"saved {count} of {saved.server} {place}: run `{FOR_PLUGIN.command(suggest('source errant fetch', saved.id))}`"
+    )
     return {"id": saved.id, "server": saved.server, "message": text}
 
 

@@ -93,7 +93,7 @@ def assert_not_rewound(stage, server, obstacle):
     assert (refused.fields["action"], refused.fields["reason"]) == ("refused", obstacle)
     has_archive = (stage.dba.directory / "kingbus.yaml").exists()
     donor = "" if has_archive else f" --from {stage.name(stage.other(server))}"
-    assert f"`kingbus source rejoin {stage.name(server)} --rebuild{donor}`" in refused.text
+    assert f"`kingbus source rejoin {stage.name(server)} --rebuild{donor} --defaults-file" in refused.text
     assert state(server) == before
 
 

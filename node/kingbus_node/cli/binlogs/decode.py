@@ -23,7 +23,7 @@ from kingbus_node.binlog.rows import ROW_EVENTS, read_rows
 from kingbus_node.binlog.stream import LargeEvent, Reader, end_position, split_events
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap
 from kingbus_node.binlog.values import Value, decode_row
-from kingbus_node.cli.output import printable
+from kingbus_node.cli.output import escaped
 from kingbus_node.serve.sql.logevents import describe, event_type_name
 
 Read = Callable[[int], bytes]
@@ -51,7 +51,7 @@ class DecodedEvent:
     rows: list[Value] = field(default_factory=list)
 
     def line(self) -> str:
-        info = printable(self.info.replace("\n", " ").replace("\t", " "))
+        info = escaped(self.info.replace("\n", " ").replace("\t", " "))
         rows = f" [{len(self.rows)} row{'' if len(self.rows) == 1 else 's'}]" if self.rows else ""
         columns = f"{self.position:>10}  {self._time():<20}  {self.type:<24}  {self.server_id:>10}  {self.end:>10}"
         return f"{columns}  {info}{rows}".rstrip()

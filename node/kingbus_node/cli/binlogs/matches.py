@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Final, TextIO
 
 from kingbus_node.binlog.commit_time import SECOND, CommitTime
-from kingbus_node.cli.output import as_json, printable
+from kingbus_node.cli.output import as_json, escaped
 from kingbus_node.jobs.recovery.search.model import Change, Match
 from kingbus_node.jobs.recovery.search.spool import Spool
 
@@ -24,10 +24,10 @@ class TablePrinter:
         self._widths: list[int] = []
 
     def print(self, match: Match) -> None:
-        start = (_time(match.commit), printable(match.name), printable(match.file), str(match.position))
+        start = (_time(match.commit), escaped(match.name), escaped(match.file), str(match.position))
         for change in match.changes:
             rows = "?" if change.rows is None else str(change.rows)
-            cells = (*start, printable(str(change.table)), change.kind.value, rows, _details(match, change))
+            cells = (*start, escaped(str(change.table)), change.kind.value, rows, _details(match, change))
             if not self._widths:
                 self._widths = [
                     max(len(a), len(b) + spare) for a, b, spare in zip(_HEADING, cells, _SPARE, strict=True)
@@ -91,4 +91,4 @@ def _details(match: Match, change: Change) -> str:
     statement = " ".join((change.statement or "").split())
     if len(statement) > _STATEMENT_WIDTH:
         statement = statement[: _STATEMENT_WIDTH - 1] + "…"
-    return printable("; ".join(filter(None, ("XA PREPARE" if match.prepared else "", statement, change.note))))
+    return escaped("; ".join(filter(None, ("XA PREPARE" if match.prepared else "", statement, change.note))))

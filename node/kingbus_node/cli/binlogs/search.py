@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext
@@ -26,11 +25,11 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, archive_option, default_directory, defaults_file_option, table_option
 from kingbus_node.cli.output import printable, size, utc
-from kingbus_node.cli.typed import CLUSTER_OPTIONS, KUBECTL_OPTIONS, typed_options
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
 
 if TYPE_CHECKING:
+    from kingbus_node.cli.binlogs.hints import WayBack
     from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult
 
 _SECOND: Final = 1_000_000
@@ -121,10 +120,9 @@ def search(
         )
     for line in _summary(request, result, matches, option):
         _tell(line)
-    only = "".join(f" --column {shlex.quote(column)}" for column in columns)
-    for hint in filter(None, hints) if form == "table" and not option else ():
-        name = (hints[hint] if matches == 1 else "GTID") + only
-        _tell(hint.format(name, cluster=typed_options(CLUSTER_OPTIONS), kubectl=typed_options(KUBECTL_OPTIONS)))
+    only = [word for column in columns for word in ("--column", column)]
+    for hint, name in hints.items() if form == "table" and not option else ():
+        _tell(hint.line([name if matches == 1 else "GTID", *only]))
     if any("%" in table for table in tables) and not matches:
         _tell("In --table, % is an ordinary character. The wildcard is *.")
     if gaps:
@@ -141,7 +139,7 @@ def _check_archive_option(option: str) -> None:
         raise click.UsageError(f"give only one of --admin, to search a cluster, and {option}, to search its archive")
 
 
-def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, dict[str, str]]:
+def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tuple[int, int, dict[WayBack, str]]:
     """Return the numbers of matches and of gaps, and each way back with the last transaction that it fits."""
     from kingbus_node.cli.binlogs.hints import way_back
     from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
@@ -153,7 +151,8 @@ def _print_found(request: SearchRequest, result: SearchResult, form: str) -> tup
             if isinstance(found, Match):
                 printer.print(found)
                 matches += 1
-                hints[way_back(found)] = found.name
+                if hint := way_back(found):
+                    hints[hint] = found.name
             elif isinstance(found, Gap):
                 _tell(f"Gap: {found.reason}")
                 gaps += 1

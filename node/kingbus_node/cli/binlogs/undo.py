@@ -32,9 +32,10 @@ from kingbus_node.cli.options import (
     defaults_file_option,
     table_option,
 )
-from kingbus_node.cli.output import Format, output_option, print_data, printable, program
+from kingbus_node.cli.output import Format, output_option, print_data, printable
 from kingbus_node.cli.times import is_relative
-from kingbus_node.cli.typed import CLUSTER_OPTIONS, typed_arguments, typed_options
+from kingbus_node.cli.typed import spelling, typed_arguments
+from kingbus_node.util.suggestions import suggest
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.recovery.undo.request import UndoResult
@@ -200,7 +201,7 @@ def _summary(result: UndoResult, *, has_choice: bool) -> str:
         saved += " If an earlier run has skipped rows, they were not tried again."
     if not result.taken_back_by:
         return f"{outcome}{saved}"
-    again = shlex.join([*program().split(), "binlogs", "undo", *result.taken_back_by]) + typed_options(CLUSTER_OPTIONS)
+    again = spelling().command(suggest("binlogs undo", *result.taken_back_by))
     return f"{outcome}{saved} But an earlier undo was itself undone since. To repeat it: {again}"
 
 

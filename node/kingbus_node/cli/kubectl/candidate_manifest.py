@@ -15,6 +15,7 @@ from kingbus_node.cli.kubectl.commands import Needs
 from kingbus_node.cli.kubectl.long_jobs import LongJobs
 from kingbus_node.cli.kubectl.manifest import Json
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 
 _OPERATOR_OPTIONS: Final = frozenset(("server", "nodes", "defaults_file"))
 """Any other option asks for a fill that differs from the operator's."""
@@ -38,10 +39,10 @@ def print_candidate_manifest(cluster: Cluster, jobs: LongJobs, words: Sequence[s
     if obstacle is None:
         click.echo(yaml.safe_dump(listing, sort_keys=False, explicit_start=True), nl=False)
     else:
-        options = f"-c {cluster.name} -n {cluster.resource['metadata']['namespace']}"
-        options += " --reads-only" if reads_only else ""
+        options = ["-c", cluster.name, "-n", cluster.resource["metadata"]["namespace"]]
+        add = suggest("candidates add", server, *options, *(["--reads-only"] if reads_only else []))
         click.echo(f"# This Job makes {server} a replica. A manifest cannot list it, because {obstacle}.")
-        click.echo(f"# When the Job has finished, run: kubectl kingbus candidates add {server} {options}")
+        click.echo(f"# When the Job has finished, run: {FOR_PLUGIN.command(add)}")
     return 0
 
 

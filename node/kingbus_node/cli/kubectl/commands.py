@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from kingbus_node.util.suggestions import LOCAL_COMMANDS
+
 HELP: Final = """\
 commands:
   status                    show the cluster's health, members, source and replicas
@@ -37,7 +39,7 @@ commands:
 _RUN_LOCALLY: Final = "this command does not apply to a BinlogCluster; run `kingbus {}` locally"
 _EDIT_SPEC: Final = "the operator would revert this change. Change the BinlogCluster instead: `kubectl edit blc`"
 UNSUPPORTED: Final[Mapping[str, str]] = {
-    **{command: _RUN_LOCALLY.format(command) for command in ("certs", "completion", "demo", "node", "setup")},
+    **{command: _RUN_LOCALLY.format(command) for command in LOCAL_COMMANDS},
     "init": "the operator bootstraps clusters. If it needs help, `kubectl get blc` shows the command to run",
     "backup scheduled": "this is for hosts. Set spec.archive.backups instead: `kubectl edit blc`",
     "config apply": "the operator writes the nodes' files. Change the BinlogCluster instead: `kubectl edit blc`",

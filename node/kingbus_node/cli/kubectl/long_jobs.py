@@ -32,7 +32,7 @@ from kingbus_node.cli.kubectl.job_runner import (
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json, build_job
 from kingbus_node.cli.kubectl.port_forward import find_target
 from kingbus_node.cli.options import default_directory
-from kingbus_node.cli.typed import TYPED
+from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE, TYPED, plugin_options
 from kingbus_node.util.addresses import Address
 
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
@@ -46,7 +46,8 @@ def run_in_pod(kubectl: Sequence[str], pod: str, words: Sequence[str]) -> int | 
     except CannotStartError as error:
         say_local(error)
         return None
-    command = [*kubectl, "exec", pod, f"--container={CONTAINER}", "--", "kingbus", *words, f"--config={CONFIG}"]
+    program = "env", f"{PLUGIN_OPTIONS_VARIABLE}={plugin_options()}", "kingbus"
+    command = [*kubectl, "exec", pod, f"--container={CONTAINER}", "--", *program, *words, f"--config={CONFIG}"]
     if words[1] == "fetch" and sys.stdout.isatty():
         raise click.UsageError("a backup does not belong on a terminal: redirect the output")
     return subprocess.run(command, check=False).returncode
@@ -137,6 +138,8 @@ class LongJobs:
         program = [*_RUNNER, *typed, *(f"--reach={server}" for server in dict.fromkeys(reached)), "--"]
         secret = f"{runner.name}-{secrets.token_hex(4)}"  # nobody can have prepared a pod that waits for it
         job = self._build(runner.name, command, needs, program, words, secret if files else None)
+        (container,) = job["spec"]["template"]["spec"]["containers"]
+        container["env"].append({"name": PLUGIN_OPTIONS_VARIABLE, "value": plugin_options()})
         _require_answer(command)
         runner.start(job, secret, files)
 

@@ -29,6 +29,7 @@ from kingbus_node.source.abandoned import with_abandoned
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState, accepted_purged
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import polling, wait_until
 
 _ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
@@ -89,8 +90,8 @@ class ClusterView:
 
     def rebuild_command(self, server: object) -> str:
         """Name the command that rebuilds a server. Without an archive, it has no backup to load."""
-        donor = "" if self.state.metadata.archive else f" --from {self.source}"
-        return f"`kingbus source rejoin {server} --rebuild{donor}`"
+        donor = () if self.state.metadata.archive else ("--from", self.source)
+        return str(suggest("source rejoin", server, "--rebuild", *donor))
 
     def refresh(self) -> None:
         self.state = self.read_state()

@@ -25,6 +25,7 @@ from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.roles import resolve
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +154,7 @@ def _release_binlogs(
         if reader.id not in ids and (Address.parse(reader.host).host, reader.report_port) not in addresses:
             continue
         if reader.connected:
-            observer.note(f"The nodes still count it as connected. Later, run `kingbus replicas forget {reader.id}`.")
+            observer.note(f"The nodes still count it as connected. Later, run {suggest('replicas forget', reader.id)}.")
             continue
         observer.step(f"Keep no more binlogs for the replica {reader.id}")
         if not observer.dry_run:

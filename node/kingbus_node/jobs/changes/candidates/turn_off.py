@@ -31,6 +31,7 @@ from kingbus_node.jobs.cluster_files.location import Deployment
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.copies.cluster import read_cluster
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 _AGAIN: Final = "Then run this command again."
 _FENCE: Final = ("super_read_only", "offline_mode")
@@ -101,7 +102,7 @@ class _TurningOff:
         for server, why in away.items():
             left.append(
                 f"{server} keeps its settings for failover, and starts fenced: {why}. Run this command again when it "
-                f"is back, or `kingbus candidates retire {server}`."
+                f"is back, or {suggest('candidates retire', server)}."
             )
         return TurnOffResult(source, was_on, left)
 

@@ -37,6 +37,7 @@ from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.rotating import companions
+from kingbus_node.util.suggestions import suggest
 
 _GRACE: Final = 2.0
 """Seconds for a client that has just read the old secret from a file to log in with it."""
@@ -134,8 +135,8 @@ class Rotation:
         owner = change.secret.owners[0]
         if change.phase is ChangePhase.WAITING:
             raise OperationError(
-                f"{change.secret} was changed before, and its old one is still valid. First run `kingbus passwords "
-                f"discard {owner}`",
+                f"{change.secret} was changed before, and its old one is still valid. First run "
+                f"{suggest('passwords discard', owner)}",
                 Reason.UNFINISHED,
             )
         if given not in (None, change.new):

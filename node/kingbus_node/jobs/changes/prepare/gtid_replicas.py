@@ -17,6 +17,7 @@ from kingbus_node.jobs.changes.prepare.request import PrepareRequest
 from kingbus_node.jobs.changes.prepare.running_cluster import RunningCluster
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(slots=True)
@@ -72,7 +73,7 @@ def _describe_readers(readers: Sequence[Replica], default_port: int) -> Iterator
         else:  # its address may be another machine's by now
             yield (
                 f"the cluster's replica {reader.id} at {host} is not connected. Start it, or if it is gone, run "
-                f"`kingbus replicas forget {reader.id}`"
+                f"{suggest('replicas forget', reader.id)}"
             )
     if options:
         names = ", ".join(f"{one.id} (user {one.user})" for one in readers if one.connected)

@@ -29,6 +29,7 @@ from kingbus_node.jobs.context import JobContext
 from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.users import replication_user
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.suggestions import suggest
 
 _FILTER_STEPS: Final = (
     "A reader gets no earlier rows of an added table: see docs/reference/filters.md#changing-a-filter"
@@ -120,7 +121,7 @@ class _UsersChange:
         if password is not None and password != users.password(name):
             raise OperationError(
                 f"{users.shown} has the user {name} with another password. Leave out --password-file, or change the "
-                f"password with `kingbus passwords rotate {name}`"
+                f"password with {suggest('passwords rotate', name)}"
             )
         if not (keys := wanted.differences(current)):
             return

@@ -17,6 +17,7 @@ from kingbus_node.jobs.cluster_files.apply.delivery import Delivery
 from kingbus_node.jobs.cluster_files.apply.machine import in_parallel
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, pins_keys
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(slots=True)
@@ -182,5 +183,5 @@ def check_members(files: ClusterFiles, nodes: Sequence[DirectoryNode], members: 
     if missing := [name for name in members if name not in {node.name for node in nodes}]:
         raise OperationError(
             f"{files.directory} has no files for the member {missing[0]}. Add its host with `kingbus setup HOST`, or "
-            f"run `kingbus members remove {missing[0]}`"
+            f"run {suggest('members remove', missing[0])}"
         )

@@ -33,6 +33,7 @@ from kingbus_node.jobs.copies.verify.scope import Scope, replicated_by
 from kingbus_node.jobs.copies.verify.servers import Endpoint
 from kingbus_node.jobs.copies.verify.verdict import Outcome, Verdict
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.suggestions import suggest
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +176,7 @@ class _ReplicaCheck:
             else:
                 self._notes.append(
                     f"{replica.address} still has the mark that it {mark.reason}, so it is no candidate and no donor. "
-                    f"To remove that, run `kingbus replicas verify {replica.address} --clear-mark`."
+                    f"To remove that, run {suggest('replicas verify', replica.address, '--clear-mark')}."
                 )
 
     def _tell_cluster(self, cluster: ClusterView, outcome: Outcome, scope: Scope, started: float) -> None:
@@ -196,7 +197,7 @@ class _ReplicaCheck:
         if doubt and clears:
             self._notes.append(f"Removed the mark that {server} may lack rows.")
         elif doubt and is_equal:
-            command = f"`kingbus replicas verify {server} --clear-mark`"
+            command = suggest("replicas verify", server, "--clear-mark")
             self._notes.append(f"{server} still has the mark that it may lack rows. To remove that, run {command}.")
         elif doubt:
             self._notes.append(f"{server} cannot be promoted: it {doubt.describe(server, cluster.source)}.")

@@ -39,6 +39,7 @@ from kingbus_node.jobs.recovery.rewind.steps import RejoinRun, rebuild_advice
 from kingbus_node.store.state import LogState
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
+from kingbus_node.util.suggestions import suggest
 
 logger = logging.getLogger("kingbus_node.rewind.automatic")
 
@@ -70,7 +71,7 @@ class _CoreClient:
 
     def keep(self, path: Path, result: RejoinResult) -> str:
         file_id = self._core.call(_CALL_TIMEOUT, RewindRequests.keep, path, result.errant_gtids, result.transactions)
-        return f"`kingbus source errant fetch {file_id}`"
+        return str(suggest("source errant fetch", file_id))
 
 
 class _LogObserver(Observer):
