@@ -146,14 +146,15 @@ def automatic_target(seen: Observation) -> Address | None:
         return None
     unconfirmed = f"{fault.text}, but no other node confirms that: not failing over"
     if (obstacle := failover_obstacle(seen)) is not None:
-        promote = "run `kingbus source promote"
+        promote = "run `kingbus source promote`"
+        anyway = "to fail over anyway, run `kingbus source promote --accept-loss`"
         refusals = {
-            Obstacle.NEEDS_MYSQL: f"{fault.text}. Automatic failover needs MySQL: {promote}`",
+            Obstacle.NEEDS_MYSQL: f"{fault.text}. Automatic failover needs MySQL: {promote}",
             Obstacle.NO_GTIDS: str(why_no_failover(seen.state)),
             Obstacle.SINGLE_NODE: unconfirmed,
-            Obstacle.UNPROTECTED: f"{fault.text}, and was not protected: to fail over anyway, {promote} --accept-loss`",
+            Obstacle.UNPROTECTED: f"{fault.text}, and was not protected: {anyway}",
             Obstacle.NO_CANDIDATE: f"{fault.text}, and no candidate can be promoted{accept_doubt_advice(seen)}",
-            Obstacle.FUTILE: f"{fault.text}, and the last failovers did not help: remove the cause, or {promote}`",
+            Obstacle.FUTILE: f"{fault.text}, and the last failovers did not help: remove the cause, or {promote}",
         }
         raise CommandRejected(refusals[obstacle])
     if fault.kind in (Kind.DOWN, Kind.REPLACED, Kind.CUT_OFF):

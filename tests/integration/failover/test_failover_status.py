@@ -111,7 +111,7 @@ def test_status_follows_former_source_from_detached_to_errant(begin):
     wait_status(node, "Kingbus will not fail over automatically: .*needs MySQL")
     promote_with_retry(stage, first)
     stage.heal()
-    printed = wait_status(node, f"the former source {two} is not a replica. Run `kingbus source rejoin {two}`")
+    printed = wait_status(node, f"the former source {two} is not a replica. Run `kingbus source rejoin {two} --admin")
     assert re.search(rf"Last failover +\S+Z from {two} to {one}", printed)
 
     second.sql("SET GLOBAL rpl_semi_sync_master_enabled = OFF", "CREATE DATABASE stray")
@@ -119,5 +119,5 @@ def test_status_follows_former_source_from_detached_to_errant(begin):
     errant = second.value("SELECT @@gtid_binlog_pos")
     printed = wait_status(node, rf"(?s)(?=.*promoted: {two} has errant).*former source {two} has errant")
     assert errant in printed
-    assert set(re.findall("`kingbus (source rejoin .*?)`", printed)) == {f"source rejoin {two} --rewind"}
+    assert set(re.findall("`kingbus (source rejoin .*?) --admin", printed)) == {f"source rejoin {two} --rewind"}
     wait_counts(stage, down=0, errant=1)

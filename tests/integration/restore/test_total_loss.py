@@ -156,7 +156,7 @@ def test_empty_server_without_failover_gets_a_route_only_by_a_log_reset(pool, ar
     lose_volume(source)
     source.start()
     kingbus(node, "init", "--continue-archive")
-    assert "--reset-log`" in kingbus(node, "source", "switch", name(source), check=False).stderr
+    assert "--reset-log --admin" in kingbus(node, "source", "switch", name(source), check=False).stderr
     assert not is_routed(node, source)
     kingbus(node, "source", "switch", name(source), "--reset-log")
     wait_verdict(node, "all is well")

@@ -214,7 +214,7 @@ def test_status_check_exits_with_the_code_of_the_health(kubectl: Kubectl) -> Non
 
 def test_backup_list_runs_in_a_pod(kubectl: Kubectl) -> None:
     assert kubectl.run("backup", "list", "-ojson").returncode == 0
-    command = "kingbus backup list -ojson --config=/etc/kingbus/config/kingbus.yaml"
+    command = "env KINGBUS_PLUGIN_OPTIONS= kingbus backup list -ojson --config=/etc/kingbus/config/kingbus.yaml"
     assert kubectl.calls()[-1] == f"exec statefulset/orders --container=kingbus -- {command}"
 
 
