@@ -17,6 +17,7 @@ pytest_plugins = [
     "support.servers.fixtures",
     "support.servers.compatibility",
     "support.costs",
+    "support.directories",
     "support.selection",
     "support.scheduling",
 ]

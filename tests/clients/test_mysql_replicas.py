@@ -88,8 +88,8 @@ def release(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def chain(release: str, module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Chain:
-    users = tmp_path_factory.mktemp("users") / "users.yaml"
+def chain(release: str, module_pool: Pool, module_directory) -> Chain:
+    users = module_directory("users") / "users.yaml"
     users.write_text(
         yaml.safe_dump(
             [

@@ -70,7 +70,7 @@ class Pair:
 
 
 @pytest.fixture(scope="module", params=list(Flavor), ids=str)
-def pair(request: pytest.FixtureRequest, module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Pair:
+def pair(request: pytest.FixtureRequest, module_pool: Pool, module_directory) -> Pair:
     mysql = request.param is Flavor.MYSQL
     source = module_pool.server("mysql-8.4" if mysql else "mariadb-10.11")
     users: list[dict[str, object]] = [{"user": REPLICATION_USER, "password": REPLICATION_PASSWORD}]
@@ -81,7 +81,7 @@ def pair(request: pytest.FixtureRequest, module_pool: Pool, tmp_path_factory: py
             source.sql(f"GRANT {privilege if mysql else privilege.replace('_', ' ')} ON *.* TO {user}@'%'")
     users.append({"user": "encrypted_", "password": PASSWORD, "require_tls": True})
     source.sql(f"CREATE USER encrypted_@'%' IDENTIFIED BY '{PASSWORD}' REQUIRE SSL")
-    file: Path = tmp_path_factory.mktemp("users") / "users.yaml"
+    file: Path = module_directory("users") / "users.yaml"
     file.write_text(yaml.safe_dump(users))
     node = module_pool.node(source, {"serve": {"users_file": str(file)}})
     chain = Chain(module_pool, Workload(source).create(), node)

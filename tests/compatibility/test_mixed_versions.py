@@ -25,8 +25,8 @@ from kingbus_node.demo.waiting import wait_until
 
 
 @pytest.fixture(scope="module", params=earlier_ones_long(RELEASES))
-def mixed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MixedCluster]:
-    for pool in _pool(request, tmp_path_factory.mktemp("pool")):  # `module_pool` would outlive the first release
+def mixed(request: pytest.FixtureRequest, module_directory) -> Iterator[MixedCluster]:
+    for pool in _pool(request, module_directory("pool")):  # `module_pool` would outlive the first release
         yield MixedCluster(pool, request.param)
 
 

@@ -42,8 +42,8 @@ def shell(request: pytest.FixtureRequest, pool: Pool, tmp_path: Path) -> Iterato
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
+def store(module_directory) -> Iterator[ObjectStore]:
     """Yield a real S3 server."""
-    store = ObjectStore(tmp_path_factory.mktemp("store")).start()
+    store = ObjectStore(module_directory("store")).start()
     yield store
     store.stop()

@@ -43,9 +43,9 @@ STOP_REQUEST = b"POST /v1/source/stop HTTP/1.1\r\nHost: localhost\r\nContent-Len
 
 
 @pytest.fixture(scope="module")
-def node(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> NodeProcess:
+def node(module_pool: Pool, module_directory) -> NodeProcess:
     """Start a node with an admin token and a source."""
-    token = tmp_path_factory.mktemp("token") / "token"
+    token = module_directory("token") / "token"
     token.write_text(TOKEN)
     source = module_pool.server(SOURCE[Flavor.MARIADB])
     source.sql(f"ALTER USER {REPLICATION_USER} IDENTIFIED BY '{PASSWORD}'")

@@ -191,8 +191,8 @@ def test_every_panel_shows_data_after_a_failover_and_a_backup(pool: Pool, tmp_pa
 
 
 @pytest.fixture(scope="module")
-def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredCluster]:
-    shown = certificate(tmp_path_factory.mktemp("certificates"))
+def watched(module_pool: Pool, module_directory) -> Iterator[MonitoredCluster]:
+    shown = certificate(module_directory("certificates"))
     chain = ClusterChain.start(
         module_pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL], settings={**SETTINGS, "serve": {"tls": shown}}
     )
@@ -200,7 +200,7 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
     targets = [f"127.0.0.1:{node.admin_port}" for node in chain.cluster.nodes]
     job = {"job_name": "orders", "static_configs": [{"targets": targets}]}
     configuration = {"rule_files": [str(MONITORING / "rules.yaml")], "scrape_configs": [job]}
-    with prometheus.running(tmp_path_factory.mktemp("prometheus"), configuration) as running:
+    with prometheus.running(module_directory("prometheus"), configuration) as running:
         watched = MonitoredCluster(chain, running)
         watched.wait_values("count(kingbus_replica_lag_seconds)", 1)
         chain.workload.everything()

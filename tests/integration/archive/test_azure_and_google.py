@@ -19,8 +19,8 @@ from kingbus_node.config.schema import ArchiveSettings
 
 
 @pytest.fixture(scope="module")
-def azurite(tmp_path_factory):
-    server = Azurite(tmp_path_factory.mktemp("azurite")).start()
+def azurite(module_directory):
+    server = Azurite(module_directory("azurite")).start()
     yield server
     server.stop()
 

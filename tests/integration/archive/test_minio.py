@@ -35,8 +35,8 @@ STOPPED = f"https://127.0.0.1:{CLOSED_PORT.number}"
 
 
 @pytest.fixture(scope="module")
-def minio(tmp_path_factory):
-    server = Minio(tmp_path_factory.mktemp("minio"), REGION).start()
+def minio(module_directory):
+    server = Minio(module_directory("minio"), REGION).start()
     yield server
     server.stop()
 

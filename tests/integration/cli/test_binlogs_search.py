@@ -114,11 +114,9 @@ class Searched:
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def searched(request, module_pool, tmp_path_factory):
+def searched(request, module_pool, module_directory):
     source = module_pool.server(request.param, {"character-set-server": "utf8mb4", "local-infile": "ON"})
-    node = module_pool.node(
-        source, {"archive": {"url": f"file://{tmp_path_factory.mktemp('bucket')}", "interval": "100ms"}}
-    )
+    node = module_pool.node(source, {"archive": {"url": f"file://{module_directory('bucket')}", "interval": "100ms"}})
     yield Searched(Chain(module_pool, Workload(source), node), request.param)
     node.kill()
     source.kill()

@@ -171,8 +171,8 @@ def _data(secret: Object) -> dict[str, str]:
 
 
 @pytest.fixture(scope="module")
-def deployed(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
-    directory = tmp_path_factory.mktemp("pods")
+def deployed(module_pool: Pool, module_directory) -> Iterator[Deployed]:
+    directory = module_directory("pods")
     source = module_pool.server("mysql-8.4")
     body: Object = {
         "metadata": {"namespace": NAMES.namespace, "name": NAMES.cluster, "uid": "u"},

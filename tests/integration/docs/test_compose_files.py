@@ -111,7 +111,7 @@ class Running:
 
 
 @pytest.fixture(scope="module")
-def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+def running(module_pool: Pool, module_directory) -> Iterator[Running]:
     command = [option.removeprefix("--").partition("=") for option in strings(services()["source"]["command"])]
     source = module_pool.server("mysql-8.4", {name: value for name, _, value in command if name != "server-id"})
     accounts = (COMPOSE / "source" / "accounts.sql").read_text()
@@ -119,7 +119,7 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
     source.sql(*(statement for part in "\n".join(lines).split(";") if (statement := part.strip())))
     raft, serve, admin = ({node: ReservedPort() for node in NODES} for _ in range(3))
     mounted = Path(yaml.safe_load((COMPOSE / "node" / "kingbus.yaml").read_text())["source"]["public_key_file"])
-    directory = tmp_path_factory.mktemp("compose")
+    directory = module_directory("compose")
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
     with ExitStack() as stack:
         processes = {}

@@ -25,8 +25,8 @@ from kingbus_node.demo.workload.ledger import TABLE, Ledger
 
 
 @pytest.fixture(scope="module", params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
-def shared_stage(request, module_pool, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("stage")
+def shared_stage(request, module_pool, module_directory):
+    directory = module_directory("stage")
     stage = FailoverEnv.start(module_pool, request.param, directory, nodes=1, options={"performance-schema": "ON"})
     Ledger.create(stage.servers[0])
     stage.servers[0].sql(f"INSERT INTO {TABLE} VALUES (0, 0)")

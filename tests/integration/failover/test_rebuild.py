@@ -55,8 +55,8 @@ OBJECTS = (
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def stage(request, module_pool, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("stage")
+def stage(request, module_pool, module_directory):
+    directory = module_directory("stage")
     stage = start_stage(module_pool, request.param, directory)
     start_archive(stage, directory)
     yield stage
@@ -215,7 +215,7 @@ def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transaction
     kill_after(stage, old, "FLUSH LOCAL PRIVILEGES", "--rebuild", "--yes")
     with pytest.raises(CommandRefused, match="is being changed by"):
         wait_until(lambda: stage.try_rejoin(old), 60, "an answer")
-    assert "--rebuild` has not finished" in rejoin(stage, old, "--rewind", code=1).text
+    assert re.search("--rebuild [^`]*` has not finished", rejoin(stage, old, "--rewind", code=1).text)
     assert rejoin(stage, old, "--rebuild", "--yes").fields["action"] == "rebuilt"
     assert_equal_replica(stage, old)
 

@@ -32,8 +32,8 @@ LIST_SETTINGS = (
 
 
 @pytest.fixture(scope="module", params=[MYSQL, MARIADB, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
-def shared_stage(request, module_pool, tmp_path_factory):
-    stage = FailoverEnv.start(module_pool, request.param, tmp_path_factory.mktemp("stage"))
+def shared_stage(request, module_pool, module_directory):
+    stage = FailoverEnv.start(module_pool, request.param, module_directory("stage"))
     Ledger.create(stage.servers[0])
     yield stage
     stage.close()

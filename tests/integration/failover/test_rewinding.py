@@ -48,8 +48,8 @@ from kingbus_node.jobs.recovery.rewind.returning_server import ReturningServer
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def stage(request, module_pool, tmp_path_factory):
-    stage = start_stage(module_pool, request.param, tmp_path_factory.mktemp("stage"))
+def stage(request, module_pool, module_directory):
+    stage = start_stage(module_pool, request.param, module_directory("stage"))
     yield stage
     stage.close()
 

@@ -26,9 +26,9 @@ USERS = {"some": {"tables": TABLES}, "plain": {"tables": TABLES, "uncompress_eve
 
 
 @pytest.fixture(scope="module", params=[Flavor.MARIADB, pytest.param(Flavor.MYSQL, marks=pytest.mark.long)], ids=str)
-def history(request, module_pool, tmp_path_factory):
+def history(request, module_pool, module_directory):
     """Yield a testbed and the secrets of its workload, half of which is compressed. The oldest files are archived."""
-    archive = {"url": f"file://{tmp_path_factory.mktemp('bucket')}", "interval": "100ms"}
+    archive = {"url": f"file://{module_directory('bucket')}", "interval": "100ms"}
     settings = {"archive": archive, "storage": TINY_STORAGE}
     with closing(FilterTestbed(module_pool, SOURCE[request.param], USERS, settings=settings)) as testbed:
         workload = MarkedWorkload(testbed.source, [FILTER], seed=0).create()

@@ -160,8 +160,8 @@ class Shop:
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def shop(request, tmp_path_factory):
-    with closing(Pool(tmp_path_factory.mktemp("pool"), fork_nodes=True, mysql_options=LEAN_MYSQL)) as pool:
+def shop(request, module_directory):
+    with closing(Pool(module_directory("pool"), fork_nodes=True, mysql_options=LEAN_MYSQL)) as pool:
         yield Shop(pool, request.param)
 
 

@@ -72,8 +72,8 @@ def start(pool: Pool, users: Path, flavor: Flavor) -> Setting:
 
 
 @pytest.fixture(scope="module")
-def settings(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> dict[Flavor, Setting]:
-    users = tmp_path_factory.mktemp("users") / "users.yaml"
+def settings(module_pool: Pool, module_directory) -> dict[Flavor, Setting]:
+    users = module_directory("users") / "users.yaml"
     users.write_text(yaml.safe_dump(USERS))
     return {flavor: start(module_pool, users, flavor) for flavor in Flavor}
 

@@ -118,15 +118,15 @@ def _filled(pool: Pool, release: str) -> Server:
 
 
 @pytest.fixture(scope="module")
-def mysql(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Origin:
+def mysql(module_pool: Pool, module_directory) -> Origin:
     server = _filled(module_pool, "mysql-8.4")
     server.sql(f"PURGE BINARY LOGS TO '{server.binary_logs()[2]}'")
-    return Origin(server, tmp_path_factory.mktemp("mysql"))
+    return Origin(server, module_directory("mysql"))
 
 
 @pytest.fixture(scope="module")
-def mariadb(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Origin:
-    return Origin(_filled(module_pool, "mariadb-10.11"), tmp_path_factory.mktemp("mariadb"))
+def mariadb(module_pool: Pool, module_directory) -> Origin:
+    return Origin(_filled(module_pool, "mariadb-10.11"), module_directory("mariadb"))
 
 
 @pytest.mark.long

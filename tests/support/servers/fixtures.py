@@ -166,9 +166,9 @@ def pool(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pool]:
 
 
 @pytest.fixture(scope="module")
-def module_pool(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
+def module_pool(request: pytest.FixtureRequest, module_directory) -> Iterator[Pool]:
     """Yield a pool that the tests of a module share."""
-    yield from _pool(request, tmp_path_factory.mktemp("pool"))
+    yield from _pool(request, module_directory("pool"))
 
 
 @pytest.hookimpl(wrapper=True)
