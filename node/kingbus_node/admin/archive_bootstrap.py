@@ -87,7 +87,10 @@ class Bootstrap:
                 threading.Thread(target=self._run, args=self._work, name="bootstrap", daemon=True).start()
             running, outcome = work = self._work
         if running != request:
-            raise CommandRejected("a different bootstrap is running: restart the node to cancel it")
+            raise CommandRejected(
+                "a different bootstrap is running on this node (from an earlier `kingbus init`): restart the node to "
+                "cancel it"
+            )
         if not futures.wait([outcome], _PROGRESS_AFTER if wait is None else wait).done:
             return BootstrapResult("", str(self._cluster.incarnation), fetching=True, progress=self.progress)
         with self._lock:

@@ -325,7 +325,7 @@ class NodeBackend:
     def bootstrap_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises CommandRejected."""
         if self.bootstrapper is None:
-            raise CommandRejected("archive.url is not set in this configuration")
+            raise CommandRejected("archive.url is not set in this configuration: see docs/tasks/set-up-the-archive.md")
         return self.bootstrapper(request, wait)
 
     def repair(self, segment: str) -> RepairResult:

@@ -304,7 +304,11 @@ class AdminCommands:
 
         def change(metadata: Metadata) -> Changes:
             if replica not in dict(metadata.filtered_replicas):
-                raise CommandRejected(f"there is no filtered replica {replica!r}", Rejection.NOT_FOUND)
+                raise CommandRejected(
+                    f"there is no filtered replica {replica!r}: for the replicas' IDs and table filters, run `kingbus "
+                    "replicas list --all`",
+                    Rejection.NOT_FOUND,
+                )
             return without_filtered(metadata, replica)
 
         self._ingest.metadata.commit(self._cluster.leader_term(), change, "the list of filtered replicas")

@@ -163,7 +163,10 @@ class AdminClient(AdminConnection):
         """Return this part of the status, to which `last_json` is reduced too."""
         self.last_json = self._typed(dict, self._get("/v1/status?local=true")).get("saved_errant")
         if self.last_json is None:
-            raise AdminError("this node is of an earlier release: name another one with --admin")
+            raise AdminError(
+                "this node runs an earlier release, which does not have this command. Name an upgraded node with "
+                "--admin"
+            )
         return self._list(SavedErrant, self.last_json)
 
     def download_errant(self, file_id: str) -> Download:

@@ -43,8 +43,9 @@ def print_restore(server: Address, form: output.Format, result: RestoreResult) -
     output.print_result(_fields(server, result), form, "\n".join(map(output.printable, [*result.notes, *outcome])))
     if kept and not plan.request.accept_differences:
         raise click.ClickException(
-            f"the restore of {server} is complete, but those rows may still have the values that were to be left out. "
-            "Correct them from a second restore with --before-gtid, or accept them with --accept-differences. See "
+            f"the restore of {server} is complete, but the rows listed above may still have values from the skipped "
+            "transaction, because later updates wrote them back. Correct them from a second restore with "
+            "--before-gtid, or accept them with --accept-differences. See "
             "docs/reference/restore.md#leave-one-transaction-out"
         )
 

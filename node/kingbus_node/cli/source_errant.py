@@ -55,7 +55,7 @@ def fetch_errant(client: AdminClient, form: Format, file_id: str, path: Path | N
                     digest.update(chunk)
                     file.write(chunk)
                 if not digest.hexdigest().startswith(file_id):
-                    raise click.ClickException("the file did not arrive whole: try again")
+                    raise click.ClickException("the downloaded file is incomplete or damaged: try again")
         except OSError as error:
             raise click.ClickException(f"cannot write {path}: {error.strerror}. Name another with --file") from error
     print_result({"id": file_id, "file": str(path)}, form, f"Wrote {text(path)}.")

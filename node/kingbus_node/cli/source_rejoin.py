@@ -87,7 +87,7 @@ def rejoin_source(
     if not rebuild and fill != shared:
         raise click.UsageError("the options that choose a copy, such as --from and --backup, need --rebuild")
     if (user is None) != (password_file is None):
-        raise click.UsageError("--user and --password-file need each other")
+        raise click.UsageError("--user and --password-file need each other: give both, or neither")
     if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
     if rewind or rebuild:

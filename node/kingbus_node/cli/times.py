@@ -101,7 +101,7 @@ def _parse(text: str, after: float | None) -> float:
     age = _as_age(text)
     if _AGE.fullmatch(age):
         if units.is_bare_m(age):  # `purge --before 1m` for a month would purge nearly everything
-            raise _AmbiguousError(f"minutes or months? Say {age}in, or 30d")
+            raise _AmbiguousError(f"the unit could mean minutes or months. Write {age}in, or 30d")
         with contextlib.suppress(units.UnitError):
             return time.time() - units.parse_duration(age)
     found = _date_and_time(text, after)

@@ -366,7 +366,10 @@ class Cluster:
 
 def _check_peer(log: Log, peer: Hello) -> None:
     if peer.purpose is not Purpose.STREAM and POSITIONS not in peer.info and log.state.metadata.needs_positions:
-        raise ProtocolError(f"{peer.name} runs a release that needs GTIDs, and this log is without them: upgrade it")
+        raise ProtocolError(
+            f"{peer.name} runs a release that needs GTIDs, but this cluster has binlogs without GTIDs: upgrade it to "
+            "this node's release"
+        )
 
 
 def _listen(address: Address) -> socket.socket:

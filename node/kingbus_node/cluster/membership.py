@@ -111,7 +111,10 @@ class Membership:
         if self._terms.status.configuration.expected_voters > voters:
             if self._terms.current is None:
                 leader = self._table.leader or "unknown"
-                raise ChangeRefusedError(f"only the leader can lower the number of voters to {voters}: it is {leader}")
+                raise ChangeRefusedError(
+                    f"only the leader can lower the number of voters to {voters}. Run the command on the leader, "
+                    f"which is {leader}"
+                )
             self._terms.leader_term().change_members(lambda members: replace(members, expected_voters=voters), deadline)
 
     def _require_address(self, name: str) -> str:

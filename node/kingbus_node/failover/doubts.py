@@ -76,8 +76,8 @@ class DoubtRecorder:
             raise CommandRejected(f"the leader knows no candidate with the identity {identity}", Rejection.NOT_FOUND)
         if equal and clears_mark and self._signs_at.get(identity, -math.inf) > started:
             raise CommandRejected(
-                "it could still skip rows during the comparison. Remove the cause that `kingbus source "
-                "primary` names, and compare it again"
+                "it could still skip rows during the comparison, for example because of a replication filter. Remove "
+                "the cause that `kingbus source primary` names, and compare it again"
             )
 
         def change(old: Metadata) -> Changes:

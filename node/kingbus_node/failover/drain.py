@@ -92,7 +92,11 @@ class Drainer:
             return status.access.is_fenced and drain is not None and drain.is_done
 
         if not self._await(leader_term, endpoint, is_done, _COMMAND_TIMEOUT):
-            raise CommandRejected(f"{endpoint} is not fenced yet: see `kingbus source primary`", Rejection.TIMED_OUT)
+            raise CommandRejected(
+                f"{endpoint} is not fenced yet, so applications may still be using it. Before you stop it, see "
+                "`kingbus source primary`",
+                Rejection.TIMED_OUT,
+            )
 
     def undo(self, leader_term: LeaderTerm, endpoint: Address) -> bool:
         """Remove a server's mark, and return whether it is unfenced in time. Raises as `drain` does."""

@@ -50,8 +50,8 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     polled, sources = seen.poll(endpoint).current, source_identities(state)
     if polled is not None and polled.identity.key != identity:
         raise CommandRejected(
-            f"{endpoint} is the server {polled.identity.key} for the cluster, but {identity} for this command. Run it "
-            "on a machine where that address leads to the same server"
+            f"{endpoint} leads to two different servers: {polled.identity.key} from the Kingbus nodes, but {identity} "
+            "from this machine. Run the command on a machine where that address leads to the same server"
         )
     if sources.get(server_id) == source or server_id == str(topology.config.serve.server_id):
         raise CommandRejected(f"{endpoint} has the server_id {server_id} of the source or the cluster: give it another")
@@ -79,7 +79,10 @@ def _oldest_managed(flavor: Flavor) -> Dialect:
 
 def refuse_source(topology: Topology, name: object, identity: str) -> None:
     if identity == source_identity(topology.state):
-        raise CommandRejected(f"{name} is the source, perhaps under another name, or has a copy of its data directory")
+        raise CommandRejected(
+            f"{name} is the source, perhaps under another name, or has a copy of its data directory. Check the "
+            "address. A copy needs its own server_uuid and server_id"
+        )
 
 
 def rejoin_server(

@@ -67,7 +67,7 @@ def _stop_managing(topology: Topology, managers: Sequence[LeaderThread]) -> None
     for thread in managers:
         thread.stop(_RETRY_INTERVAL)
     if topology.observe().polls:  # its last round could still record the source as protected
-        raise CommandRejected("the leader is still changing a server")
+        raise CommandRejected("the leader is still changing a server: try again in a moment")
 
 
 def _require_working_source(seen: Observation) -> None:

@@ -157,7 +157,7 @@ class Connector:
         context, settings, log = self._context, self._settings, self._log
         with closing(self._log_in(endpoint, timeout)) as connection:
             if (wanted := next(self._wanted, None)) and wanted != read_identity(connection).key:
-                raise OtherServer(f"{endpoint} did not lead to {wanted}")
+                raise OtherServer(f"{endpoint} did not lead to the expected server, {wanted}")
             self._wanted = iter(())
             replica = self._replica.for_dump(connection.dialect)
             info = check_and_register(connection, settings, replica, context.heartbeat, log.state.flavor)

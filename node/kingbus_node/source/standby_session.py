@@ -69,7 +69,7 @@ class StandbySession:
         def log_in() -> ServerConnection:
             connection = stack.enter_context(closing(connect()))
             if read_identity(connection).key != identity:
-                raise OtherServer(f"{connection.endpoint} did not lead to {identity}")
+                raise OtherServer(f"{connection.endpoint} did not lead to the expected server, {identity}")
             return connection
 
         with ExitStack() as stack:

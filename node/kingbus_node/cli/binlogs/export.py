@@ -26,7 +26,10 @@ def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, *, ov
     target = Path(dest)
     for name in sizes:
         if name in ("", ".", "..") or "/" in name or "\0" in name:
-            raise click.ClickException(f"the node at {client.url} sent the unsafe file name {name!r}: export refused")
+            raise click.ClickException(
+                f"the node at {client.url} sent the unsafe file name {name!r}: export refused. Check that --admin "
+                "names one of your Kingbus nodes"
+            )
         if (target / name).exists() and not overwrite:
             raise click.ClickException(f"{target / name} already exists: give --overwrite to replace it")
     try:

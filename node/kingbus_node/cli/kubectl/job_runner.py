@@ -264,7 +264,9 @@ class JobRunner:
                 subprocess.run(self._shell(pod, 'cat "$0"', file), stdout=out, check=True)
             fsync_directory(copy.parent)  # the Job is about to delete the original
         except (OSError, subprocess.CalledProcessError) as error:
-            raise KubectlError(f"cannot copy {copy.name} from the Job, which waits for that: {error}") from error
+            raise KubectlError(
+                f"cannot copy {copy.name} from the Job to this machine, and the Job waits until it is copied: {error}"
+            ) from error
         self._reply(pod, f"{file}.kept", str(copy))
 
     def _awaits(self, pod: str, reply: str) -> bool:
@@ -276,7 +278,7 @@ class JobRunner:
     def _exec(self, pod: str, *script: str) -> str:
         done = subprocess.run(self._shell(pod, *script), capture_output=True, text=True, check=False)
         if done.returncode:
-            raise KubectlError(f"cannot answer the Job: {printable(done.stderr.strip())}")
+            raise KubectlError(f"cannot send the reply that the Job is waiting for: {printable(done.stderr.strip())}")
         return done.stdout
 
     def _shell(self, pod: str, *script: str) -> list[str]:

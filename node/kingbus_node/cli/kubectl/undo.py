@@ -36,7 +36,10 @@ def run_undo(jobs: LongJobs, words: Sequence[str], run_here: Callable[[], int]) 
     except _NoArchiveError:
         print_error("The nodes have purged binlogs that the undo needs, so a Job reads them from the archive.")
     if (code := run_job()) is None:
-        raise click.ClickException("found no archive settings on this machine. Give --config, or leave out that option")
+        raise click.ClickException(
+            "found no archive settings on this machine, and the undo cannot run as a Job. Give --config with a "
+            "node's configuration file, or fix the reason printed above"
+        )
     return code
 
 

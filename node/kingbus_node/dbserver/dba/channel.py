@@ -116,8 +116,8 @@ class ReplicaChannel:
         """Start replicating; on MariaDB, up to the position `until`. Raises OperationError if a filter is left."""
         if not self._is_default and (left := self.filters()):
             raise OperationError(
-                f"cannot lift replicate_{', replicate_'.join(left).lower()} on {self._session.address}. Restart the "
-                "server without replication filters",
+                f"cannot turn off the filter replicate_{', replicate_'.join(left).lower()} on "
+                f"{self._session.address}. Restart the server without replication filters",
                 Reason.SETTINGS,
             )
         end = "" if until is None else f"UNTIL master_gtid_pos = '{until}'"

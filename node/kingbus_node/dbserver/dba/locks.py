@@ -80,7 +80,10 @@ class StatementLock:
             stack.pop_all()
         threading.Thread(target=self._hold, args=(connection,), name="lock", daemon=True).start()
         if not wait_until(self.is_held, QUERY_TIMEOUT, _POLL_INTERVAL, sleep):
-            raise Disconnected(f"two connections to {connection.endpoint} do not see each other: name a single server")
+            raise Disconnected(
+                f"two connections to {connection.endpoint} do not see each other, so that address may be a load "
+                "balancer for several servers. Give the address of a single server"
+            )
 
     def _hold(self, connection: ServerConnection) -> None:
         with contextlib.suppress(ServerError), contextlib.closing(connection):  # `is_held` tells

@@ -185,7 +185,7 @@ class ManagedServer(ABC):
     def _first_channel(self) -> ChannelStatus:
         channels = read_channels(self._server)
         if not channels:
-            raise Refused("its replication settings were deleted meanwhile")
+            raise Refused("its replication settings were deleted meanwhile, as by RESET REPLICA ALL")
         return channels[0]
 
     # Changes

@@ -78,7 +78,7 @@ def set_up_cluster(request: SetupRequest) -> SetupResult:
     is_adding = not set(hosts) <= set(known)
     if len(set(hosts)) < len(hosts) or (is_adding and set(hosts) & set(known)):
         more = f"; {directory} has files for {', '.join(known)}" if known else ""
-        raise SetupError(f"expected each host once{more}")
+        raise SetupError(f"expected each host once, and either only new hosts or only existing ones{more}")
     if not known and len(hosts) in (0, 2):
         raise SetupError("expected one host or three: with two, the loss of either would stop the cluster")
     notes, local = [], []

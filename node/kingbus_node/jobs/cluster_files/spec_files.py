@@ -90,7 +90,10 @@ class SpecFiles(ClusterFiles):
         name = f"{self._name}-progress"
         owners = self._secrets.get(name).get("metadata", {}).get("ownerReferences", ())
         if self._secrets.get(name) and self.cluster["metadata"]["uid"] not in [owner["uid"] for owner in owners]:
-            raise OperationError(f"Secret {name} is not this cluster's, but this command needs its name. Rename it")
+            raise OperationError(
+                f"Secret {name} is not this cluster's, but this command must create a Secret with that name. Rename "
+                "the existing one"
+            )
         return self._secrets.values(name)
 
     # The places of files

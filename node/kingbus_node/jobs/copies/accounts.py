@@ -14,7 +14,11 @@ def check_series(session: DbaSession, name: str, version: tuple[int, ...], reaso
     """Raise OperationError unless the server can load a whole dump, `name`, that is from a server of `version`."""
     series = ".".join(map(str, version[:2]))
     if session.dialect.series < version[:2]:
-        raise OperationError(f"{name} is from version {series}: use a server that is not older", reason)
+        raise OperationError(
+            f"{name} is from version {series}, and cannot be loaded into an older version: use a server that is not "
+            "older",
+            reason,
+        )
     if not session.dialect.can_use_system_tables(version):
         raise OperationError(
             f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}. Use a "

@@ -48,7 +48,9 @@ def check_account(session: DbaSession, cluster: ClusterView, account: Replicatio
     tell.
     """
     if not cluster.nodes:
-        raise OperationError("the nodes do not know their addresses. Give --node, or set serve.advertise")
+        raise OperationError(
+            "the nodes do not know the addresses at which replicas can reach them. Give --node, or set serve.advertise"
+        )
     if account.user in cluster.filtered_users:
         raise OperationError(
             f"{account.user} has a table filter, so {session.address} would get a copy of the hidden tables that then "
@@ -80,7 +82,11 @@ def check_account(session: DbaSession, cluster: ClusterView, account: Replicatio
                 problem = str(error)
                 continue
             if "REPLICATION SLAVE" not in granted:
-                raise OperationError(f"{account.user} may not replicate from the cluster", Reason.PRIVILEGES)
+                raise OperationError(
+                    f"{account.user} may not replicate from the cluster, because it lacks REPLICATION SLAVE there. "
+                    "Name another user with --user",
+                    Reason.PRIVILEGES,
+                )
             return
     session.observer.note(f"The account {account.user} cannot be checked in advance: {problem}.")
 

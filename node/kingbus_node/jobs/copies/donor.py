@@ -34,13 +34,21 @@ def check_donor(
     """
     name, earlier = donor.address, cluster.state
     if donor.dialect.flavor is not cluster.flavor:
-        raise OperationError(f"{name} runs {donor.dialect.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+        raise OperationError(
+            f"{name} runs {donor.dialect.flavor}, but the source runs {cluster.flavor}. Name another server with "
+            "--from",
+            Reason.SETTINGS,
+        )
     check_series(recipient, f"a copy of {name}", donor.dialect.version, Reason.SETTINGS)
     check_copyable(donor, name, by_position=earlier.metadata.by_position)
     refuse_if_skipped(donor, name, earlier)
     identity = read_identity(donor)
     if identity.name == read_identity(recipient).name:
-        raise OperationError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
+        raise OperationError(
+            f"{name} and {recipient.address} are one server, or have the same server_uuid (server_id on MariaDB). "
+            "Check both addresses",
+            Reason.IN_USE,
+        )
     if command := unfinished_command(donor):
         raise OperationError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
     if filtered := cluster.find_filtered(donor):

@@ -32,8 +32,9 @@ class DumpContents:
                 tick()
         if (offset := self._outline.unread_at) is not None:
             raise OperationError(
-                f"cannot take single tables from {dump.name}, because its statement at byte {offset} is not as the "
-                "dump tools write them with --all-databases. Restore all of it, or use another backup",
+                f"cannot take single tables from {dump.name}, because its statement at byte {offset} is not in the "
+                "format that mysqldump and mariadb-dump write with --all-databases. Restore all of it, or use "
+                "another backup",
                 Reason.BACKUP,
             )
 

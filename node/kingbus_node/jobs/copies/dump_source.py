@@ -33,7 +33,10 @@ def check_copyable(server: Queries, address: Address, *, by_position: bool) -> N
     """
     refuse_if_marked(server, address)
     if server.dialect.has_gtid_mode and not by_position and (mode := read_variable(server, "gtid_mode")) != "ON":
-        raise OperationError(f"{address} has gtid_mode={mode}, so a copy of it has no position. Use another server")
+        raise OperationError(
+            f"{address} has gtid_mode={mode}, so a copy of it has no GTID position to replicate from. Use another "
+            "server"
+        )
     if filters := sorted({name for channel in read_channels(server) for name in channel.filters}):
         advice = "Use another server"
         if filters == ["Ignore_Server_Ids"]:  # often left over from circular replication

@@ -43,7 +43,9 @@ def read_donor(store: BackupStore, backup: Backup) -> DonorFacts:
         text, *payloads = split_payloads(store.read_first(backup))
         about = json.loads(text)
         if about["kingbus_clone"] != _FORMAT:
-            raise ObjectError(f"backup {backup.id} has the format of a later release of Kingbus")
+            raise ObjectError(
+                f"backup {backup.id} has the format of a later release of Kingbus. Upgrade Kingbus to restore it"
+            )
         profile = decode(DonorProfile, about["profile"])
         return DonorFacts(profile, parse_offer(payloads).collations, about["encrypted"], payloads)
     except (MalformedError, ValueError, KeyError, TypeError) as error:

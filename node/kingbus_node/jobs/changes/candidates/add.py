@@ -165,7 +165,9 @@ class _Addition:
     def _check_reads_only(self) -> None:
         if self._files.config.source.failover.mode == "off":
             raise OperationError(
-                "Kingbus routes reads only with failover. Add the first server without --reads-only", Reason.SETTINGS
+                "Kingbus routes reads only with failover turned on, which needs a candidate. Add the first server "
+                "without --reads-only",
+                Reason.SETTINGS,
             )
 
     def _find_account(self) -> ReplicationAccount:
@@ -250,7 +252,11 @@ class _Addition:
         with self._session(Job.FILL, self._observer) as session:
             cluster = read_cluster(self._client)
             if session.dialect.flavor is not cluster.flavor:
-                raise OperationError(f"{self._server} is not of the source's flavor, MySQL or MariaDB", Reason.SETTINGS)
+                raise OperationError(
+                    f"{self._server} is not of the source's flavor: MySQL and MariaDB cannot replace each other. Name "
+                    "another server",
+                    Reason.SETTINGS,
+                )
             yield Replacement(session, cluster)
 
     def _refuse_unpromotable(self, channels: Sequence[ChannelStatus]) -> None:

@@ -67,7 +67,11 @@ def fill_empty_server(context: JobContext, request: FillRequest) -> AddReplicaRe
 def _verifying_login(request: FillRequest) -> Login:
     settings, files = request.settings.for_listed_servers(), request.login
     if request.server not in settings.servers:
-        raise OperationError(f"{request.server} is not listed in source.failover", Reason.SETTINGS)
+        raise OperationError(
+            f"{request.server} is not listed in source.failover. Only the candidates and read replicas listed there "
+            "are filled automatically",
+            Reason.SETTINGS,
+        )
     # A pinned key is not enough: a server can accept a login without proving that it has the key.
     if not settings.get_public_key:
         raise OperationError(

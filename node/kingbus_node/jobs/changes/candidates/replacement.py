@@ -77,14 +77,20 @@ class Replacement:
         if has_cluster_history(self._session, self._cluster):
             discarded.refuse_if_unlogged()
         if not context.confirm(f"Delete all data on {self._name}?"):
-            raise OperationError(f"{self._name} was not replaced. To replace it without a question, add --yes")
+            raise OperationError(
+                f"{self._name} was not replaced. To replace it without a confirmation prompt, add --yes"
+            )
 
     def empty(self) -> None:
         session = self._session
         session.lock_for_changes()  # from now on, it is not promoted
         self._check()
         if self._describe() != self._listed:
-            raise OperationError(f"{self._name} was written to meanwhile, so it may be in use", Reason.IN_USE)
+            raise OperationError(
+                f"{self._name} was written to meanwhile, so it may be in use. Its data was not deleted. Check the "
+                "address, stop its clients, and try again",
+                Reason.IN_USE,
+            )
         session.observer.step(f"Delete the data on {self._name}")
         stop_writes(session)
         reset_gtids(session)  # first, so that what an interruption leaves does not look like a whole copy

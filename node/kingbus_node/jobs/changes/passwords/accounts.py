@@ -79,7 +79,8 @@ class AccountChange:
                 if is_direct and not AccountLog(server).may_skip_binlog:
                     raise OperationError(
                         f"the password of {self.user} cannot reach {server.address} through a binlog, and "
-                        f"{server.session.login.user} may not change it there with sql_log_bin = 0",
+                        f"{server.session.login.user} may not change it there with sql_log_bin = 0. Give "
+                        "--defaults-file an account that may set sql_log_bin",
                         Reason.PRIVILEGES,
                     )
         if not is_logged:

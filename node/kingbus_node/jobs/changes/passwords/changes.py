@@ -81,5 +81,8 @@ def _changing(context: JobContext, request: PasswordsRequest) -> Iterator[tuple[
 def _read_given(file: Path, wanted: Sequence[Secret]) -> bytes:
     if len(wanted) > 1:
         names = " or ".join(str(secret.owners[0]) for secret in wanted)
-        raise OperationError(f"that name has several passwords, and --password-file is for one. Write {names}")
+        raise OperationError(
+            "that name has several passwords, but --password-file can set only one. To choose it, write the name as "
+            f"{names}"
+        )
     return read_given_password(file)

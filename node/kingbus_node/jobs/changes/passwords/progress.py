@@ -57,7 +57,9 @@ class RotationProgress:
         values = {self._read(secret, file) or b"" for file in secret.files}
         if len(values) > 1:
             names = " and ".join(map(self._files.describe, secret.files))
-            raise OperationError(f"{names} differ, but all hold {secret}. Give them the same content")
+            raise OperationError(
+                f"{names} differ, but each of these files should contain {secret}. Give them the same content"
+            )
         return values.pop()
 
     def find(self, secret: Secret) -> SecretChange | None:

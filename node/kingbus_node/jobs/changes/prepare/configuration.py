@@ -162,7 +162,10 @@ def name_accounts(
     for wanted, account in ((request.user, reader), (request.admin_user, admin)):
         if wanted and (account is None or account.user != wanted):
             has = "no failover" if account is None else f"the account {account.user}"
-            raise OperationError(f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used")
+            raise OperationError(
+                f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used. Leave out the --user or "
+                "--admin-user option that names it"
+            )
     return reader, admin
 
 

@@ -91,8 +91,8 @@ def prepare_servers(context: JobContext, request: PrepareRequest, files: Cluster
     failover, observer = configuration.has_failover(files, request), context.observer
     if failover and request.members:
         raise OperationError(
-            "--member is for a source whose failover is another system's, and this cluster has its own. Name the "
-            "server with --candidate"
+            "--member is for a source that another system fails over, but this cluster uses Kingbus's own failover. "
+            "Name the server with --candidate instead"
         )
     addresses = configuration.servers_to_prepare(files, request)
     with (
@@ -129,7 +129,10 @@ class _Preparation:
         try:
             cluster = read_running_cluster(client)
             if cluster.view.source_identity.name != self._source.identity.name:
-                raise OperationError(f"the cluster at --admin has the source {cluster.view.source}")
+                raise OperationError(
+                    f"the cluster at --admin has the source {cluster.view.source}, which is not the server being "
+                    "prepared"
+                )
         except (OperationError, AdminError) as error:
             if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
                 raise

@@ -59,7 +59,8 @@ def open_servers(
             if failover and server.group is not None:
                 raise OperationError(
                     f"{address} is a member of {server.group.kind}, which chooses its primary itself, so Kingbus must "
-                    f"not. Nothing was changed. The cluster follows a group without failover: {_WITHOUT_FAILOVER}",
+                    "not manage its failover. Nothing was changed. The cluster follows a group without failover: "
+                    f"{_WITHOUT_FAILOVER}",
                     Reason.IN_USE,
                 )
             servers.append(server)
@@ -97,5 +98,9 @@ def _lock(session: DbaSession, mark: str) -> None:
     if is_new is None and read_group(session) is not None:
         return  # a group has no candidates, and no other Kingbus command changes its members
     if is_new is False:
-        raise OperationError(f"{session.address} is a server that was already named. Name each once", Reason.IN_USE)
+        raise OperationError(
+            f"{session.address} is a server that was already named, perhaps under another address. Name each server "
+            "only once",
+            Reason.IN_USE,
+        )
     session.lock(name=_LOCK)

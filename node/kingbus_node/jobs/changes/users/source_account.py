@@ -128,8 +128,8 @@ class SourceAccount:
         for address, server in candidates.items():
             if self._account.is_new and self._hosts(server):
                 raise OperationError(
-                    f"{address} already has an account {user}, which would not work after a failover. Nothing was "
-                    "changed. Choose another name with --query-as",
+                    f"{address} already has an account {user}, which would conflict with the new account on the "
+                    "source, and not work after a failover. Nothing was changed. Choose another name with --query-as",
                     Reason.ACCOUNT,
                 )
 

@@ -85,7 +85,10 @@ class ClientProcess:
         nudges = 0
         while len(parts := self._printed.split(mark.encode())) < 3:
             if nudges > 1:
-                raise self.failure(f"a quote or a comment before line {self.line} has no end")
+                raise self.failure(
+                    f"a quote or a comment before line {self.line} is never closed, so the dump may be truncated or "
+                    "damaged"
+                )
             # The client reads only when it has run all whole lines. If it takes more, it has missed the question.
             is_read = _unread_bytes(self._input) == 0
             if not self._wait() and is_read:

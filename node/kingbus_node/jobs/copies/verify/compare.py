@@ -63,7 +63,8 @@ def compare_servers(
 def _check_comparable(actual: Server, expected: Server, source: Server) -> None:
     if actual.identity.key == expected.identity.key:
         raise OperationError(
-            f"{actual.address} and {expected.address} are one server, or have one identity. Name a replica",
+            f"{actual.address} and {expected.address} are one server, or have the same server_uuid (server_id on "
+            "MariaDB). Name a replica",
             Reason.IN_USE,
         )
     for server in (actual, expected):

@@ -117,8 +117,9 @@ class Undo:
         for rows in self._tables:
             if rows.fetch(session, lock=True) != rows.before:
                 raise CannotUndoError(
-                    f"{session.address} did not arrive at the former rows of {rows.table.name}, so nothing was undone. "
-                    "The cause may be a generated column, a type conversion or a skipped error",
+                    f"undoing the errant transactions on {session.address} did not restore the original rows of "
+                    f"{rows.table.name}. The attempt was rolled back, so nothing was undone. The cause may be a "
+                    "generated column, a type conversion or a skipped error",
                     Obstacle.NOT_APPLIED,
                 )
 
