@@ -26,7 +26,8 @@ _replica_option = click.option(
     metavar="HOST:PORT",
     type=ServerAddress(),
     multiple=True,
-    help="Also give this replica the new password, with the DBA's account. Repeat for several.",
+    help="Also set the new replication password on this replica. The command logs in there with --defaults-file. "
+    "Repeatable.",
 )
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Print the steps and the SQL, and change nothing.")
 
@@ -38,17 +39,32 @@ def passwords() -> None:
 
 @passwords.command()
 @_names_argument
-@click.option("--all", "everything", is_flag=True, help="Change every password and the token.")
-@click.option("--password-file", metavar="FILE", type=FILE, help="Take the new password from this file, for one NAME.")
-@_replica_option
-@click.option("--keep-old", is_flag=True, help="Leave the old one valid until `kingbus passwords discard`.")
 @click.option(
-    "--discard-old", is_flag=True, help="End the old one at once, as after a leak, and disconnect replicas that use it."
+    "--all", "everything", is_flag=True, help="Change every password that Kingbus manages, and the admin API token."
+)
+@click.option(
+    "--password-file",
+    metavar="FILE",
+    type=FILE,
+    help="Read the new password from this file instead of generating one. Allowed only with a single NAME.",
+)
+@_replica_option
+@click.option(
+    "--keep-old",
+    is_flag=True,
+    help="Keep the old password valid beside the new one, until you run `kingbus passwords discard`.",
+)
+@click.option(
+    "--discard-old",
+    is_flag=True,
+    help="Revoke the old password immediately, for example after a leak, and disconnect the replicas that still use "
+    "it.",
 )
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although logins can fail: a server or node is down, or too old to accept two passwords.",
+    help="Continue even if a database server or Kingbus node is down, or too old to accept two passwords at once. Some "
+    "logins may then fail.",
 )
 @directory_option
 @defaults_file_option
@@ -67,14 +83,15 @@ def rotate(
     force: bool,
     form: Format,
 ) -> None:
-    """Change passwords or the token, with no restart and no failed login.
+    """Change passwords or the admin API token, with no restart and no failed login.
 
-    NAME is an account on the source (kingbus, kingbus_admin, or one of query_as), a user of the nodes (such as repl),
-    or token. If a user and an account have the same name, it means both, unless you write user:NAME or account:NAME.
+    NAME is Kingbus's account on the source (kingbus, kingbus_admin, or a --query-as account), a user with which
+    replicas log in to Kingbus (such as repl), or the word `token`. If a user and an account have the same name, both
+    are changed, unless you write user:NAME or account:NAME.
 
-    The servers and nodes first accept both passwords, and then the clients get the new one. A user's old password stays
-    valid if a client may need it that the command cannot change, such as a CDC tool. After an interruption, run the
-    same command again.
+    The servers and nodes first accept both passwords, and then the clients get the new one. The command cannot
+    reconfigure some clients, such as CDC tools. If one of them may need a user's old password, it stays valid until you
+    run `kingbus passwords discard`. After an interruption, run the same command again.
     """
     _require_names(names, everything=everything)
     if keep_old and discard_old:
@@ -119,7 +136,10 @@ def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
 @click.option("--all", "everything", is_flag=True, help="Discard every old password that is still valid.")
 @_replica_option
 @click.option(
-    "--force", is_flag=True, help="Disconnect the clients that still use it, and go on if a server or node is down."
+    "--force",
+    is_flag=True,
+    help="Revoke the old password even if clients still use it, and disconnect them. Also continue if a database "
+    "server or Kingbus node is down.",
 )
 @directory_option
 @defaults_file_option
@@ -130,7 +150,7 @@ def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[str]:
 def discard(
     job: JobOptions, names: tuple[str, ...], everything: bool, replicas: tuple[Address, ...], force: bool, form: Format
 ) -> None:
-    """End an old password that `kingbus passwords rotate` has left valid.
+    """Revoke an old password that `kingbus passwords rotate` has left valid.
 
     It refuses while a replica or CDC tool is connected with that password.
     """

@@ -43,13 +43,15 @@ failover_option: Final = click.option(
     "--failover",
     "mode",
     type=click.Choice(["manual", "automatic"]),
-    help="Who promotes a candidate: you, or on MySQL also the cluster. Failover starts with manual.",
+    help="What happens when the source fails. `manual`: you run `kingbus source promote`. `automatic` (MySQL only): "
+    "Kingbus promotes a candidate by itself. When failover is first turned on, the default is manual.",
 )
 rejoin_option: Final = click.option(
     "--rejoin",
     type=click.Choice(["manual", "clean", "rewind"]),
-    help="When a former source rejoins by itself: never, if it has no errant transactions, or also by a rewind, for "
-    "which the nodes' account may change all tables. Failover starts with clean.",
+    help="Whether a former source becomes a replica automatically after a failover. `manual`: never. `clean`: only if "
+    "it has no errant transactions. `rewind`: Kingbus also undoes errant transactions, for which its admin account is "
+    "granted write access to all tables. When failover is first turned on, the default is clean.",
 )
 replica_option: Final = click.option(
     "--replica",
@@ -57,14 +59,16 @@ replica_option: Final = click.option(
     metavar="HOST:PORT",
     type=ServerAddress(),
     multiple=True,
-    help="Also turn GTIDs on at this replica, with the DBA's account. Repeat for each that is no candidate.",
+    help="When turning GTIDs on at the source, also turn them on at this replica, logging in with --defaults-file. "
+    "Repeat it for each replica that is not a failover candidate.",
 )
 ignore_replica_option: Final = click.option(
     "--ignore-replica",
     "ignored_replicas",
     metavar="ID",
     multiple=True,
-    help="Turn GTIDs on without this reader. A MySQL server with gtid_mode = OFF then stops. Repeat for several.",
+    help="Turn GTIDs on at the source without changing this replica or CDC tool (its ID is in `kingbus replicas "
+    "list`). If it is a MySQL server with gtid_mode = OFF, its replication then stops. Repeatable.",
 )
 
 
@@ -76,7 +80,8 @@ ignore_replica_option: Final = click.option(
     metavar="HOST:PORT",
     type=ServerAddress(),
     multiple=True,
-    help="Turn failover on, with this server as a candidate. It can be empty or a replica. Repeat for several.",
+    help="Turn failover on, with this server as a candidate to replace the source. It can be an empty server or a "
+    "replica. Repeatable.",
 )
 @failover_option
 @rejoin_option
@@ -86,19 +91,35 @@ ignore_replica_option: Final = click.option(
     metavar="HOST:PORT",
     type=ServerAddress(),
     multiple=True,
-    help="A server that another system may promote: check the account there, and record its public key. Repeat for "
-    "several. Those that the source lists are found without it.",
+    help="A server that another failover system, such as Group Replication, may make the source. The command checks "
+    "that Kingbus can log in there, and records the server's RSA public key. The source's connected replicas and group "
+    "members are found automatically. Repeatable.",
 )
-@click.option("--gtids", is_flag=True, help="Turn GTIDs on, which otherwise happens only for failover.")
+@click.option(
+    "--gtids",
+    is_flag=True,
+    help="Turn GTIDs on (gtid_mode = ON). Without this option, the command does so only if failover needs them.",
+)
 @replica_option
 @ignore_replica_option
-@click.option("--user", metavar="NAME", type=_user, help="The account that reads the binlog, instead of kingbus.")
 @click.option(
-    "--admin-user", metavar="NAME", type=_user, help="The account that promotes servers, instead of kingbus_admin."
+    "--user",
+    metavar="NAME",
+    type=_user,
+    help="The name of the database account with which Kingbus reads the binlog. By default, kingbus.",
 )
-@new_directory_option("The directory for the cluster's files. Those that exist are reused.")
 @click.option(
-    "--kubernetes", metavar="NAME", type=_object_name, help="Also write a BinlogCluster of this name, and its Secrets."
+    "--admin-user",
+    metavar="NAME",
+    type=_user,
+    help="The name of the database account with which Kingbus performs failovers. By default, kingbus_admin.",
+)
+@new_directory_option("The directory to write the cluster's configuration and passwords to. Existing files are reused.")
+@click.option(
+    "--kubernetes",
+    metavar="NAME",
+    type=_object_name,
+    help="Also write Kubernetes manifests for a BinlogCluster of this name, and for its Secrets.",
 )
 @defaults_file_option
 @click.option("--dry-run", is_flag=True, help="Print the SQL, and change no server and no file.")
@@ -106,16 +127,19 @@ ignore_replica_option: Final = click.option(
 @with_client
 @with_job
 def prepare_source(job: JobOptions, form: Format, server: Address, **options: Any) -> None:  # noqa: ANN401
-    """Give the source and the candidates the accounts and settings that a cluster needs, and write its files.
+    """Set up the accounts and settings that Kingbus needs on the source and on failover candidates.
 
-    SOURCE is HOST:PORT, as the nodes reach it. The command needs no running node, and can be repeated. It never
-    restarts a server. If it leaves work to you, such as lines for my.cnf, it lists that and exits with 3. `kingbus
-    setup` takes the files from --to, and `kingbus config apply` brings them to a running cluster.
+    SOURCE is the HOST:PORT at which the nodes reach the source. The command needs no running node, never restarts a
+    server, and is safe to run again. If manual steps remain, such as editing my.cnf, it lists them and exits with 3.
 
-    To turn GTIDs on, it needs each replica as --candidate or --replica. It asks a running cluster for any others.
+    It writes the cluster's files to the --to directory. Next, run `kingbus setup` for a new cluster, or `kingbus config
+    apply` for a running one.
 
-    Without failover, the administrator of a provider's server can run it. The account then goes through the binlog to
-    all replicas and members of a group, so name the primary.
+    GTIDs must be turned on at the source and its replicas together, so name each replica with --candidate or --replica.
+    If a cluster is running, the command asks it whether there are other replicas.
+
+    Without failover, the command also works on a cloud service such as RDS, with that service's administrator account.
+    Name the primary as SOURCE: the new account replicates from there to all replicas and group members.
     """
     with needs_node_extra():
         from kingbus_node.jobs.changes.prepare import preparation

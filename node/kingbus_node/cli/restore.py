@@ -43,9 +43,13 @@ _PORT: Final = 3307
 
 
 @click.command()
-@click.option("--into", metavar="HOST:PORT", help="The server to restore: an empty one, or one that has a backup.")
 @click.option(
-    "--until", metavar="TIME", help="Stop after the last commit at or before TIME: 2026-12-15 14:03:07, 14:03, or 2h."
+    "--into", metavar="HOST:PORT", help="The server to restore into. It must be empty, or have a backup already loaded."
+)
+@click.option(
+    "--until",
+    metavar="TIME",
+    help="Stop after the last commit at or before TIME: 2026-12-15 14:03:07, 14:03, or an age such as 2h.",
 )
 @click.option("--until-gtid", metavar="GTID", help="Stop after this transaction.")
 @click.option("--before-gtid", metavar="GTID", help="Stop before this transaction, such as a mistaken DROP TABLE.")
@@ -55,16 +59,21 @@ _PORT: Final = 3307
     help="Stop at this binlog position: before the transaction that starts there. It needs no GTIDs.",
 )
 @table_option("Restore only this table, into an empty server")
-@click.option("--skip-gtid", metavar="GTID", multiple=True, help="Leave this transaction out. Can be repeated.")
+@click.option(
+    "--skip-gtid", metavar="GTID", multiple=True, help="Skip this transaction when replaying the binlogs. Repeatable."
+)
 @click.option(
     "--backup",
     metavar="ID|FILE",
-    help="The backup to load: an id, a dump file (also .gz or .zst), or `none`. By default, the newest that fits.",
+    help="The backup to load: an ID from `kingbus backup list`, a dump file (also .gz or .zst), or `none` to replay "
+    "only binlogs. By default, the newest usable backup from before the point to restore to.",
 )
 @click.option(
     "--accept-differences",
     is_flag=True,
-    help="Go on after a load that differs from its backup, with a partial dump, or if rows keep a skipped change.",
+    help="Continue in three cases that are otherwise errors: the loaded data differs from the backup, the dump file "
+    "covers only part of the server, or later transactions have written values from a --skip-gtid transaction back "
+    "into rows.",
 )
 @connections_option
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
@@ -74,12 +83,14 @@ _PORT: Final = 3307
     "--source-defaults-file",
     metavar="FILE",
     type=FILE,
-    help="An option file with a login that the backup has, if that differs from --defaults-file. A clone needs it.",
+    help="A MySQL option file with the user and password of an account in the backup, if they differ from those in "
+    "--defaults-file. Restoring a clone replaces the server's accounts, so the command then logs in with this one.",
 )
 @click.option(
     "--listen",
     metavar="HOST:PORT",
-    help=f"The address to serve on. By default 0.0.0.0:{_PORT}, or with --into a free port that the server can reach.",
+    help="The address on which this command listens, so that the server being restored can connect and replicate the "
+    f"archived binlogs. By default 0.0.0.0:{_PORT}, or with --into a free port that the server can reach.",
 )
 @archive_option
 @cache_dir_option
@@ -88,7 +99,8 @@ _PORT: Final = 3307
     "--sql",
     metavar="FILE",
     type=FILE,
-    help="Write the SQL for the server to FILE, with a one-time account. The file is deleted when this command ends.",
+    help="Without --into: write the SQL that makes a server replicate from this command to FILE, for you to run. It "
+    "contains a one-time password, and the file is deleted when this command ends.",
 )
 @output_option
 @with_client
@@ -114,16 +126,18 @@ def restore(
 ) -> None:
     """Restore a server to a time, a GTID or a binlog position, from the archive.
 
-    With --into, load the newest backup from before the target into an empty server, and replay the binlogs. A server
-    that has a backup already is replayed from its own GTIDs. After an interruption, the same command continues.
+    With --into, the command loads the newest backup from before the target into an empty server, and replays the
+    binlogs. If you have already loaded a backup there, the replay starts from the server's GTID position. After an
+    interruption, run the same command again to continue.
 
-    With --table, load and replay only some tables, as after a DROP TABLE. The server keeps its own accounts, and is
-    never a candidate or a donor. That needs a dump: from a clone, the whole server is restored.
+    With --table, it restores only some tables, for example after a DROP TABLE. The server keeps its own accounts, and
+    Kingbus never promotes or copies it. This needs a dump: from a clone backup, the whole server is restored.
 
-    Without --into, only serve the binlogs up to the target, and print the SQL with which a server replays them.
+    Without --into, it acts as a replication source that serves the binlogs up to the target, and prints the SQL with
+    which a server replays them.
 
-    No running cluster is needed. Without a target, the restore ends where the archive does. The cluster is
-    asked which archive is its own if there are several, and whether it waits for one of its servers to be restored.
+    Without a target, the restore goes to the end of the archive. No running cluster is needed. If one is running, the
+    command asks it which of several archives to use, and whether it is waiting for one of its servers to be restored.
     """
     if into is None and (skip_gtid or backup is not None or accept_differences or job.dry_run or job.defaults_file):
         raise click.UsageError("--skip-gtid, --backup, --accept-differences, --dry-run and --defaults-file need --into")

@@ -41,7 +41,9 @@ if TYPE_CHECKING:
     show_default=True,
     help="The port on which the nodes serve replicas.",
 )
-@new_directory_option("The directory to write the files to, and in which `kingbus source prepare` has left its own.")
+@new_directory_option(
+    "The directory to write the files to. If you ran `kingbus source prepare`, use the same directory."
+)
 @click.option(
     "--copies",
     is_flag=True,

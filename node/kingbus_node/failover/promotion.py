@@ -197,7 +197,10 @@ class PromotionRunner:
         target, repointer = Address.parse(request.to), Repointer(self._topology)
         log_gtids, started = self._topology.state.executed, time.monotonic()
         if log_gtids is None:
-            raise CommandRejected("the cluster has no transactions yet")
+            raise CommandRejected(
+                "the cluster has no transactions yet, so it cannot tell whether the candidate has caught up. See "
+                "`kingbus source show`"
+            )
         applier = BlockedApplier(target, server, progress.warnings)
         while not server.await_applied(log_gtids, 1):
             self._check_current(leader_term, request)
@@ -222,7 +225,9 @@ class PromotionRunner:
     def _check_current(self, leader_term: LeaderTerm, request: Promotion) -> None:
         leader_term.check()
         if self._topology.metadata.promotion != request:
-            raise CommandRejected("a later promotion request has superseded this one")
+            raise CommandRejected(
+                "a later promotion request has superseded this one: see `kingbus source primary` for its result"
+            )
         target = Address.parse(request.to)
         if not self._topology.manages(target) or target in self._topology.config.source.failover.read_replicas:
             raise CommandRejected(f"{request.to} is not in source.failover.candidates of the leader's configuration")

@@ -165,9 +165,15 @@ class SourceSwitcher:
         current = settings.first_endpoint(self._config, metadata)
         wanted = self._settings_after(changes).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
+            advice = f"Use {suggest('source promote', wanted[0])}"
+            if wanted[0] in configured.failover.read_replicas:
+                advice = (
+                    f"{wanted[0]} is a read replica, so it cannot be promoted either. Move it from "
+                    "source.failover.read_replicas to source.failover.candidates"
+                )
             raise CommandRejected(
-                f"source.failover is on, and a switch would leave {current} writable. Use "
-                f"{suggest('source promote', wanted[0])}, or set source.failover.mode to off first"
+                f"source.failover is on, and a switch would leave {current} writable. {advice}, or set "
+                "source.failover.mode to off first"
             )
 
     def _settings_after(self, changes: Mapping[str, Json]) -> SourceSettings:
@@ -265,10 +271,10 @@ class SourceSwitcher:
                     raise self._lacks_archived(result)
                 at = f"It is at {result.position}. " if result.position else ""
                 raise CommandRejected(
-                    f"{result.endpoint} lacks {result.missing}, which the log holds. {at}"
-                    "Let it catch up. If it was restored and has had no writes since, replay the transactions from "
-                    "Kingbus (docs/tasks/replay-missing-transactions.md). With --force, the new source goes without "
-                    "them, while replicas keep them",
+                    f"{result.endpoint} lacks {result.missing}, which the log holds. {at}Let it catch up. If it was "
+                    "restored and has had no writes since, replay the transactions from Kingbus "
+                    "(docs/tasks/replay-missing-transactions.md). With --force, the new source never gets them, "
+                    "while replicas keep them",
                     missing=result.missing,
                 )
             time.sleep(_POLL_INTERVAL)  # another server's progress can only be polled

@@ -31,7 +31,7 @@ def test_switch_to_server_without_a_domain_needs_force(chain: Chain) -> None:
     refused = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", check=False)
     assert refused.returncode == 1, refused.stdout
     assert f" lacks 7-{chain.source.server_id}-2, which the log holds. " in refused.stderr
-    assert "With --force, the new source goes without them" in refused.stderr
+    assert "With --force, the new source never gets them" in refused.stderr
     done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", "--force", check=False)
     assert done.returncode == 0, done.stderr
 

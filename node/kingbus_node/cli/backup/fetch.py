@@ -21,13 +21,14 @@ from kingbus_node.util.files import whole_file
     "--file",
     metavar="FILE",
     type=FILE,
-    help="Write to this new file, which appears only once it is whole, instead of the standard output.",
+    help="Write the backup to this new file instead of standard output. The file appears only once the download is "
+    "complete.",
 )
 @node_file_option
 @output_option
 @with_job
 def fetch(job: JobOptions, backup_id: str, file: Path | None, form: Format) -> None:
-    """Write out a backup: a dump's SQL, or the output of its --command.
+    """Download a backup: the SQL of a dump, or the output that `backup create --command` stored.
 
     It exits with 1 at the first damaged or missing part, so use `set -o pipefail` in a pipeline.
     """

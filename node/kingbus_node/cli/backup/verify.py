@@ -30,9 +30,15 @@ from kingbus_node.util.addresses import Address
     "server",
     required=True,
     type=ServerAddress(),
-    help="A spare server: an empty one, or one that this command has used before.",
+    help="The scratch server for the test restore. It must be empty, or one that this command has used before.",
 )
-@click.option("--backup", "backup_id", metavar="ID", help="The backup to load. By default, the one before the newest.")
+@click.option(
+    "--backup",
+    "backup_id",
+    metavar="ID",
+    help="The ID of the backup to load. By default, the second newest, so that the result of the replay can be "
+    "compared with the newest.",
+)
 @connections_option
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
 @node_file_option
@@ -41,12 +47,14 @@ from kingbus_node.util.addresses import Address
     "--source-defaults-file",
     metavar="FILE",
     type=FILE,
-    help="An option file with a login that the backup has, if that differs from --defaults-file. A clone needs it.",
+    help="A MySQL option file with the user and password of an account in the backup, if they differ from those in "
+    "--defaults-file. Restoring a clone replaces the server's accounts, so the command then logs in with this one.",
 )
 @click.option(
     "--listen",
     type=ServerAddress(),
-    help="The address to serve the binlogs on. By default, a free port that the server can reach.",
+    help="The address on which this command listens, so that the --into server can connect and replicate the archived "
+    "binlogs. By default, a free port that the server can reach.",
 )
 @archive_option
 @cache_dir_option
@@ -63,14 +71,19 @@ def verify(
     cache_dir: Path | None,
     form: Format,
 ) -> None:
-    """Prove on a spare server that a backup and the binlogs after it restore the right data.
+    """Test a restore on a scratch server: check that a backup and the binlogs after it give the right data.
 
-    It loads the backup before the newest, replays the binlogs to the newest one's position, and compares the server
-    with that one's fingerprints. With one backup, it verifies that one. It exits with 1 if anything differs or fails.
+    The command loads the second newest backup, and replays the binlogs up to the position of the newest. It then
+    compares the server with the table checksums (fingerprints) that the newest backup recorded. If there is only one
+    backup, it verifies that one. It exits with 1 if anything differs or fails.
 
-    A clone has no fingerprints. If no dump follows it, the command restores it and reads every table.
+    A clone backup has no fingerprints. If there is no later dump to compare with, the command restores the clone and
+    reads every table.
 
     The result is recorded in the archive, for `kingbus backup list`, status and the metrics.
+
+    This is the only `verify` command that restores anything. `kingbus archive verify` checks the files in object
+    storage, `kingbus verify` checks a node's disk, and `kingbus replicas verify` compares a replica with the source.
     """
     with needs_node_extra():
         from kingbus_node.cli.backup.verify_report import print_plan, print_verification

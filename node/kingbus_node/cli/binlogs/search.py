@@ -43,10 +43,15 @@ _SECOND: Final = 1_000_000
 @until_option
 @click.option(
     "--min-rows", type=click.IntRange(min=0), default=0, metavar="N",
-    help="Only changes of at least N rows, and those whose number of rows is unknown.",
+    help="List only changes of at least N rows. Changes with an unknown row count, such as those logged as statements, "
+    "are listed too.",
 )  # fmt: skip
-@click.option("--rows", is_flag=True, help="Also print the values of the rows, and whole statements.")
-@click.option("--from-archive", is_flag=True, help="Search the archive instead of the running cluster.")
+@click.option(
+    "--rows", is_flag=True, help="Also print the values of the changed rows, and the full text of statements."
+)
+@click.option(
+    "--from-archive", is_flag=True, help="Search the binlog archive in object storage instead of the running cluster."
+)
 @click.option(
     "--config", metavar="FILE", type=FILE,
     help="Search the archive that this file names: a node's configuration file, or only its `archive` section.",
@@ -73,10 +78,10 @@ def search(
     from_archive: bool,
     source: Address | None,
 ) -> None:
-    """List the transactions that changed a table, oldest first, with the GTID for kingbus binlogs undo.
+    """List the transactions that changed a table, oldest first, with their GTIDs.
 
-    kingbus restore takes it as --before-gtid. A transaction without a GTID has its FILE:POSITION there, for undo and
-    for kingbus restore --until-position.
+    Give a GTID from the list to `kingbus binlogs undo`, or to `kingbus restore --before-gtid`. A transaction without a
+    GTID is listed with its FILE:POSITION, which `kingbus binlogs undo` and `kingbus restore --until-position` accept.
 
     A time without a zone is in this machine's time zone. The output shows all times in UTC. ROWS is ? if the binlog has
     the statement instead of its rows. The command exits with 1 if part of the range could not be searched.
@@ -132,7 +137,9 @@ def search(
 def _check_archive_option(option: str) -> None:
     """Raise UsageError if the `option` that chooses the archive lacks its settings, or comes with --admin."""
     if option != "--config" and not default_directory().is_dir():
-        raise click.UsageError(f"{option} requires --config. Or run `. cluster/env`")
+        raise click.UsageError(
+            f"{option} requires --config. Or run `. cluster/env`, which names the cluster's directory"
+        )
     context = click.get_current_context()
     sources = (each.get_parameter_source("url") for each in (context, context.parent or context))
     if ParameterSource.COMMANDLINE in sources:

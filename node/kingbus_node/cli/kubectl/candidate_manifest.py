@@ -55,7 +55,10 @@ def _fill_command(cluster: Cluster, command: Command) -> Command:
     fill = parse(["replicas", "add", str(server)])
     if others := [name for name in command.values if name not in fill.parameters or name == "dry_run"]:
         option = command.parameters[others[0]].opts[0]
-        raise click.UsageError(f"a manifest only fills and lists an empty server: leave out {option} or --manifest")
+        raise click.UsageError(
+            f"--manifest can only load an empty server and add it to the BinlogCluster: leave out {option} or "
+            "--manifest"
+        )
     fill = fill.with_values(**command.values)
     if "lastBackup" in status or fill.values.keys() & {"donor", "backup", "archive", "gtid_position"}:
         return fill

@@ -106,7 +106,7 @@ class LongJobs:
             return runner.follow()
         paths = [command.values[name] for name in LOGIN_FILES if name in command.values]
         if not needs.archive and any(path.is_fifo() for path in paths):
-            raise CannotStartError("a login comes from a pipe")  # which could not be read again here
+            raise CannotStartError("a login file is a pipe, not a regular file")  # which could not be read again here
         files = {}
         if command.logs_in:
             with _reading():
@@ -260,7 +260,7 @@ def _require_answer(command: Command) -> None:
     """Raise CannotStartError if nobody can answer a rebuild's Job, which asks once it has named what it deletes."""
     values = command.values
     if values.get("rebuild") and not (values.get("yes") or values.get("dry_run") or sys.stdin.isatty()):
-        raise CannotStartError("a Job cannot ask: add --yes")
+        raise CannotStartError("a Job cannot ask for confirmation: add --yes")
 
 
 def _pod_words(command: Command, needs: Needs) -> list[str]:

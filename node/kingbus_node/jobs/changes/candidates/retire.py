@@ -52,7 +52,10 @@ def _retire(context: JobContext, server: Address, deployment: Deployment) -> Ret
     settings, login = files.config.source, context.login
     is_on = settings.failover.mode != "off"
     if not is_on and server not in settings.failover.candidates:  # `failover off` leaves a server that is away listed
-        raise OperationError("the cluster has no failover, and so no candidates. For a replica, see `replicas forget`")
+        raise OperationError(
+            "the cluster has no failover, and so no candidates to retire. To remove an ordinary replica, disconnect "
+            "it and run `kingbus replicas forget ID`"
+        )
     polled = _check_role(client, server)
     is_listed = server in settings.servers or polled is not None
     users = list(dict.fromkeys((read_user(settings), read_user(admin_settings(settings)))))
@@ -78,7 +81,10 @@ def _retire(context: JobContext, server: Address, deployment: Deployment) -> Ret
         if deployment.apply() and _check_role(client, server) is not None:
             return RetireCandidateResult(is_listed, work_left=["Then run this command again."])
         if (cluster := read_running_cluster(client)).view.source == server:
-            raise OperationError(f"{server} has become the source meanwhile. Promote another server, and it is retired")
+            raise OperationError(
+                f"{server} has become the source meanwhile. To finish retiring it, promote another server with "
+                "`kingbus source promote`"
+            )
         is_replica = session is not None and retired_server.is_replica(session, cluster.view)
         if session is not None and is_replica:
             retired_server.release_replica(session)
@@ -107,7 +113,9 @@ def _check_role(client: AdminClient, server: Address) -> Candidate | None:
         raise OperationError(f"a promotion is running ({primary.promotion}). Wait for it", Reason.BUSY)
     if primary.open is None and [one.server for one in primary.candidates if one.able] == [str(server)]:
         raise OperationError(
-            f"the source {source} is unreachable, and only {server} can replace it. See `kingbus status`", Reason.IN_USE
+            f"the source {source} is unreachable, and only {server} can replace it, so that candidate cannot be "
+            "retired now. See `kingbus status`",
+            Reason.IN_USE,
         )
     return next((one for one in primary.candidates if one.server == str(server)), None)
 

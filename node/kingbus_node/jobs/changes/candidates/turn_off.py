@@ -68,7 +68,10 @@ class _TurningOff:
         with naming(source):
             session = self._log_in(source)
             if read_identity(session).name != self._cluster.source_identity.name:
-                raise OperationError(f"{source} is not the server that was the source. See `kingbus status`")
+                raise OperationError(
+                    f"{source} is not the server that was the source: its server_uuid or server_id differs. See "
+                    "`kingbus status`"
+                )
             if not (is_on or failover.candidates or failover.admin_user_file or self._has_leftovers(session)):
                 return TurnOffResult(source, was_on=False)
         others = [server for server in settings.servers if server != source]
@@ -76,7 +79,7 @@ class _TurningOff:
         was_on = is_on or bool(others) or self._has_leftovers(session)
         question = f"Turn failover off? Commits may then exist only on {source}, and nothing replaces it if it fails."
         if is_on and not self._context.confirm(question):
-            raise OperationError("failover is still on. To turn it off without a question, add --yes")
+            raise OperationError("failover is still on. To turn it off without a confirmation prompt, add --yes")
 
         users = {read_user(settings), read_user(admin_settings(settings))}
         for server, other in sessions.items():
@@ -113,8 +116,8 @@ class _TurningOff:
             raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
         if self._cluster.has_failover and not primary.open:
             raise OperationError(
-                f"the source {self._source} takes no writes, and without failover it would stay so. See "
-                "`kingbus status`",
+                f"the source {self._source} takes no writes, and with failover off Kingbus could not make it writable "
+                "again. Fix the source first: see `kingbus status`",
                 Reason.IN_USE,
             )
 

@@ -135,7 +135,7 @@ class Rotation:
         owner = change.secret.owners[0]
         if change.phase is ChangePhase.WAITING:
             raise OperationError(
-                f"{change.secret} was changed before, and its old one is still valid. First run "
+                f"{change.secret} was changed before, and its previous value is still valid. First run "
                 f"{suggest('passwords discard', owner)}",
                 Reason.UNFINISHED,
             )
@@ -150,7 +150,7 @@ class Rotation:
         if secret.obstacle:
             raise OperationError(f"cannot change {secret}: {secret.obstacle}")
         if (old := self.progress.current(secret)) == given:
-            raise OperationError(f"the new password is already {secret}")
+            raise OperationError(f"the new password is already {secret}. Put a different one into the --password-file")
         if given is not None:
             return SecretChange(secret, ChangePhase.ACCEPTING, old, given)
         if secret.names(OwnerKind.ACCOUNT):
@@ -170,7 +170,8 @@ class Rotation:
                 continue
             problem = (
                 f"{', '.join(single)} cannot accept two passwords, so logins can fail for some seconds while "
-                f"{change.secret} changes, and a client that this command cannot change fails until you do"
+                f"{change.secret} changes, and a client that this command cannot reconfigure fails until you give it "
+                "the new password"
             )
             if not self._request.force:
                 raise OperationError(f"{problem}. To change it anyway, add --force", Reason.SETTINGS)

@@ -32,7 +32,8 @@ from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.suggestions import suggest
 
 _FILTER_STEPS: Final = (
-    "A reader gets no earlier rows of an added table: see docs/reference/filters.md#changing-a-filter"
+    "If you add a table to its filter, its replicas and CDC tools get only the later changes to that table: see "
+    "docs/reference/filters.md#changing-a-filter"
 )
 
 

@@ -189,7 +189,9 @@ class _ReplicaCheck:
                 self._client.record_comparison(identity, time.monotonic() - started, equal=is_equal, clear_mark=clears)
             except AdminError as error:
                 if clears and doubt:
-                    raise OperationError(f"{server} equals the source, but keeps its mark: {error}") from error
+                    raise OperationError(
+                        f"{server} equals the source, but keeps its mark, and so still cannot be promoted: {error}"
+                    ) from error
                 if not isinstance(error, RefusedError) or error.status != HTTPStatus.NOT_FOUND:  # it is no candidate
                     self._notes.append(f"The cluster has not recorded this result: {str(error).rstrip('.')}.")
             else:
