@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.util import runtime
 
 
 class LeaderThread:
@@ -15,12 +15,12 @@ class LeaderThread:
     """
 
     def __init__(self, name: str, work: Callable[[LeaderTerm], None]) -> None:
-        self.changed = threading.Condition()
+        self.changed = runtime.Condition()
         self.term: LeaderTerm | None = None
         self.is_stopping = False
         self._work = work
         self._is_finished: Callable[[], bool] = bool
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = runtime.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
         self._thread.start()

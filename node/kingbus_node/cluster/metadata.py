@@ -10,8 +10,6 @@ To avoid losing a concurrent update, each update:
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Callable
 
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -19,6 +17,7 @@ from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.util import runtime
 
 _COMMIT_TIMEOUT = 10.0
 
@@ -28,7 +27,7 @@ class MetadataWriter:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._lock = threading.Lock()
+        self._lock = runtime.Lock()
 
     def update(self, leader_term: LeaderTerm, make: Callable[[Metadata], Changes], deadline: float) -> int | None:
         """Propose the new values that `make` derives from the latest metadata.
@@ -36,7 +35,7 @@ class MetadataWriter:
         Returns the index of the uncommitted entry, or None if nothing changes. Raises ConsensusError or the errors of
         `make`, and then proposes nothing.
         """
-        if not self._lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
+        if not self._lock.acquire(timeout=max(0.0, deadline - runtime.monotonic())):
             raise DeadlineError("timed out waiting for another metadata change: check that the cluster has a quorum")
         try:
             leader_term.barrier(deadline)
@@ -50,7 +49,7 @@ class MetadataWriter:
 
     def commit(self, leader_term: LeaderTerm, make: Callable[[Metadata], Changes], what: str) -> None:
         """Propose like `update`, and wait for the commit. `what` names the change in the error after a timeout."""
-        deadline = time.monotonic() + _COMMIT_TIMEOUT
+        deadline = runtime.monotonic() + _COMMIT_TIMEOUT
         index = self.update(leader_term, make, deadline)
         if index is not None and not leader_term.wait_committed(index, deadline):
             raise DeadlineError(

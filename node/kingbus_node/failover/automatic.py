@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -12,6 +11,7 @@ from kingbus_node.failover.faults import automatic_target, source_fault
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Metadata, Probation, Promotion
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -46,9 +46,9 @@ class AutomaticFailover:
         self.refusal = None
         if target is None or (fault := source_fault(seen)) is None:
             return
-        if fault.kind.may_recur and time.monotonic() < self._retry_at.get(seen.source, 0.0):
+        if fault.kind.may_recur and runtime.monotonic() < self._retry_at.get(seen.source, 0.0):
             return
-        self._retry_at = {seen.source: time.monotonic() + _RETRY_AFTER}
+        self._retry_at = {seen.source: runtime.monotonic() + _RETRY_AFTER}
         logger.warning("%s: starting automatic failover to %s", fault.text, target)
         self._request_promotion(leader_term, Promotion(0, str(target), str(seen.source), automatic=True))
 
@@ -57,6 +57,6 @@ class AutomaticFailover:
         if not probation.failovers or not reader.is_receiving or source_fault(seen) is not None:
             self._working = None
             return
-        since, transactions = self._working = self._working or (time.monotonic(), reader.transactions)
-        if time.monotonic() - since >= probation.seconds and reader.transactions > transactions:
+        since, transactions = self._working = self._working or (runtime.monotonic(), reader.transactions)
+        if runtime.monotonic() - since >= probation.seconds and reader.transactions > transactions:
             self._topology.record(leader_term, Metadata.probation.to(Probation(0, 0)))

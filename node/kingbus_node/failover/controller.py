@@ -5,8 +5,8 @@ The rules:
 1. The cluster metadata names the only server that is acknowledged (`source.settings`). It names a new one only after
    that server has applied the whole log. From then on, waiting commits on the old source never return.
 2. Only the leader makes a server writable, and only after the metadata names it and its commits wait for this cluster.
-   Statements from a paused former leader miss their deadline (`server`). A new leader waits until all such deadlines
-   have passed before it changes any access mode.
+   Statements from a paused former leader miss their deadline (`ManagedServer.execute`). A new leader waits until all
+   such deadlines have passed before it changes any access mode.
 3. The goal is stored in the metadata key ``promotion``, and the remaining work is derived from the servers' state.
    Every step is idempotent, so any leader can resume or restart a promotion.
 4. Servers start fenced. A server with transactions that are not in the log stays fenced; no client saw them commit.
@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
@@ -37,6 +36,7 @@ from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.failover.automatic import AutomaticFailover
+from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin
 from kingbus_node.failover.drain import Drainer
@@ -65,6 +65,7 @@ from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutcomeUnkn
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, Promotion, ReadRoute
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -89,11 +90,12 @@ class FailoverController:
         switcher: SourceSwitcher,
         filtered_users: Callable[[], Collection[str]],
         stale_logins: Callable[[], dict[str, str]],
+        connections: Connections | None = None,
     ) -> None:
         self._cluster = cluster
         self._ingest = ingest
         self._switcher = switcher
-        self.topology = Topology(live, log, cluster, ingest, filtered_users, stale_logins)
+        self.topology = Topology(live, log, cluster, ingest, filtered_users, stale_logins, connections or Connections())
         self._runner = PromotionRunner(self.topology, ingest, switcher)
         self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
         self.doubts = DoubtRecorder(self.topology, ingest)
@@ -181,7 +183,9 @@ class FailoverController:
         source, last = seen.source, seen.metadata.last_promotion
         if last is None or last.to != str(source) or not seen.is_managed:
             return None
-        is_retry = abs(time.time() - last.time) < _RETRY_WINDOW if to is None else self.topology.resolve(to) == source
+        is_retry = (
+            abs(runtime.time() - last.time) < _RETRY_WINDOW if to is None else self.topology.resolve(to) == source
+        )
         if not is_retry or seen.metadata.promotion is not None or seen.poll(source).failed:
             return None
         if source_fault(seen) is not None or not self._is_writable(source):
@@ -336,8 +340,8 @@ class FailoverController:
     def _reconcile(self, leader_term: LeaderTerm) -> None:
         """Keep the managed servers in their intended state until the term ends or polling is turned off."""
         self._drainer.reset()
-        start_at = time.monotonic() + self.topology.config.raft.election_timeout  # see rule 2
-        while not self.thread.is_over(leader_term) and (left := start_at - time.monotonic()) > 0:
+        start_at = runtime.monotonic() + self.topology.config.raft.election_timeout  # see rule 2
+        while not self.thread.is_over(leader_term) and (left := start_at - runtime.monotonic()) > 0:
             self._sleep(leader_term, left)
         while not self.thread.is_over(leader_term) and self.topology.begin_round():
             problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))

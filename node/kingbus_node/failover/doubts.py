@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from typing import Final
 
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, with_doubt, without_doubt
@@ -17,6 +16,7 @@ from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.store.metadata import Changes, LastComparison, Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -68,7 +68,7 @@ class DoubtRecorder:
         self, leader_term: LeaderTerm, identity: str, seconds: float, *, equal: bool, clears_mark: bool
     ) -> None:
         """Record a comparison with the source, which began `seconds` ago. Raises CommandRejected."""
-        started = time.monotonic() - seconds
+        started = runtime.monotonic() - seconds
         seen = self._topology.observe_for_promotion() if self._topology.is_managed else self._topology.observe()
         endpoint = next((at for at, poll in seen.polls.items() if poll.identity_key == identity), None)
         is_candidate = endpoint not in (None, seen.source) and seen.is_managed
@@ -81,7 +81,7 @@ class DoubtRecorder:
             )
 
         def change(old: Metadata) -> Changes:
-            last = LastComparison(identity, int(time.time()))
+            last = LastComparison(identity, int(runtime.time()))
             changes = Metadata.comparisons.to({**old.comparisons, str(endpoint): last}) if is_candidate else {}
             if not equal:
                 return changes | with_doubt(old, identity, Doubt.DIFFERS)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -23,6 +22,7 @@ from kingbus_node.failover.rejoin_decisions import why_not_clean
 from kingbus_node.failover.topology import Topology, with_drained
 from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.store.metadata import Metadata, Promotion
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.waiting import polling
@@ -63,9 +63,9 @@ def _may_get_readers(seen: Observation, endpoint: Address, status: PolledServer,
     if status.access.is_fenced or status.upstream is None:
         return False
     if str(endpoint) in seen.metadata.read_route.servers:
-        drain.since = time.monotonic()
+        drain.since = runtime.monotonic()
         return True
-    return time.monotonic() < drain.since + _READERS_WAIT
+    return runtime.monotonic() < drain.since + _READERS_WAIT
 
 
 class Drainer:
@@ -139,7 +139,7 @@ class Drainer:
             if not status.is_drained:
                 self._drains.pop(endpoint, None)
                 continue
-            drain = self._drains.setdefault(endpoint, _Drain(time.monotonic()))
+            drain = self._drains.setdefault(endpoint, _Drain(runtime.monotonic()))
             try:
                 if endpoint == seen.source:
                     must_wait = self._hand_over(leader_term, seen, status, drain)
@@ -154,7 +154,7 @@ class Drainer:
 
     def _hand_over(self, leader_term: LeaderTerm, seen: Observation, status: PolledServer, drain: _Drain) -> bool:
         """Request a switchover from the drained source, if possible. Return whether fencing should wait for that."""
-        source, now = seen.source, time.monotonic()
+        source, now = seen.source, runtime.monotonic()
         if str(source) not in seen.metadata.drained:
             self._topology.record(leader_term, lambda metadata: with_drained(metadata, source))
         if now < drain.next_switchover:
@@ -182,7 +182,7 @@ class Drainer:
                     drain.is_fencing = True
                     server.fence(self._topology.deadline())
         drain.is_fencing, drain.is_done = False, True
-        drain.next_switchover = min(drain.next_switchover, time.monotonic() + _RETRY_AFTER)
+        drain.next_switchover = min(drain.next_switchover, runtime.monotonic() + _RETRY_AFTER)
 
     def rejoin_returned(self, leader_term: LeaderTerm) -> None:
         """Make a source that was drained and replaced a replica, once its mark is gone. A refusal is not retried."""

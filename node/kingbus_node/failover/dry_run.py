@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -18,6 +17,7 @@ from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import borrowed
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 
 _APPLY_SECONDS: Final = 2
@@ -27,13 +27,13 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     """Return the steps that would replace `former` with `target`. `lag`: seconds that the log is behind the source.
     A step has a duration only if it can be measured without changing anything.
     """
-    started = time.monotonic()
+    started = runtime.monotonic()
     with topology.connect(target) as server:
         candidate = server.poll()
-        check_seconds = round(time.monotonic() - started, 3)
-        started, executed = time.monotonic(), topology.state.executed
+        check_seconds = round(runtime.monotonic() - started, 3)
+        started, executed = runtime.monotonic(), topology.state.executed
         applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
-        apply_seconds = round(time.monotonic() - started, 3) if applied else None
+        apply_seconds = round(runtime.monotonic() - started, 3) if applied else None
     seen = topology.observe()
     poll = seen.poll(former)
     source = poll.status or candidate

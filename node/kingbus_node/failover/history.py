@@ -6,7 +6,6 @@ metadata names its target as the source, whichever leader finishes it. Nodes of 
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from textwrap import shorten
 from typing import Final
@@ -17,6 +16,7 @@ from kingbus_node.failover.faults import Fault, Kind, probation_changes
 from kingbus_node.failover.observation import Observation
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, StoredFailover
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 
 _MAX_REASON: Final = 300  # characters; a list of GTIDs can be long
@@ -45,7 +45,7 @@ def announce_failover(
     target = Address.parse(request.to)
     protected = (is_switchover or seen.is_protected) and not seen.why_doubted(target, seen.poll(target).status)
     failover = StoredFailover(
-        int(time.time()), str(former), request.to, reason, request.automatic, protected, request.number
+        int(runtime.time()), str(former), request.to, reason, request.automatic, protected, request.number
     )
     counted = probation_changes(seen, fault) if fault is not None and request.automatic else {}
     return Metadata.next_failover.to(failover) | counted

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import socket
-import threading
-import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -20,13 +18,14 @@ from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, Serv
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.change_check import ChangeCheck
-from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.requirements import RunByOthers
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
+from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.source.settings import poller_must_reconnect
 from kingbus_node.store.log import Log
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -135,8 +134,10 @@ class _Poller:
         log: Log,
         may_change: MayChange,
         is_comparable: IsComparable,
+        connections: Connections,
     ) -> None:
-        self.last_poll = LastPoll(at=time.monotonic())
+        self._connect = connections.as_admin
+        self.last_poll = LastPoll(at=runtime.monotonic())
         self._may_change = may_change
         self._is_comparable = is_comparable
         self._endpoint = endpoint
@@ -151,8 +152,8 @@ class _Poller:
         self._filters_at = 0.0  # when to ask again for filters that could not be read
         self._whole: _WholePoll | None = None
         self.is_brief = False
-        self.due = threading.Event()
-        self._thread = threading.Thread(target=self._run, name=f"poll-{endpoint}", daemon=True)
+        self.due = runtime.Event()
+        self._thread = runtime.Thread(target=self._run, name=f"poll-{endpoint}", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
@@ -176,11 +177,11 @@ class _Poller:
                     server.close()
                     server = None
                 if server is None:
-                    server = connect_admin(
+                    server = self._connect(
                         self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._on_connect
                     )
                     check_at, filters, self._whole = 0.0, None, None
-                started = time.monotonic()
+                started = runtime.monotonic()
                 if started >= check_at:
                     problem, valid_for = _check_account(server, self._endpoint, self._settings)
                     check_at = started + valid_for
@@ -241,18 +242,18 @@ class _Poller:
     def _filters(self, status: PolledServer) -> tuple[str, ...] | None:
         """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
         has_moved = status.gtids.executed != (self.last_poll.status or status).gtids.executed
-        if not has_moved and (status.commits_waiting or time.monotonic() < self._filters_at):
+        if not has_moved and (status.commits_waiting or runtime.monotonic() < self._filters_at):
             return None
-        with contextlib.suppress(ServerError), connect_admin(self._endpoint, self._settings, self._uuid) as server:
+        with contextlib.suppress(ServerError), self._connect(self._endpoint, self._settings, self._uuid) as server:
             return server.binlog_filters()
-        self._filters_at = time.monotonic() + _PRIVILEGE_CHECK_INTERVAL
+        self._filters_at = runtime.monotonic() + _PRIVILEGE_CHECK_INTERVAL
         return None
 
     def _fail(self, cause: Exception) -> None:
         poll, error = self.last_poll, str(cause)
         if error != poll.error and not self._interrupter.stopped.is_set():
             logger.info("cannot poll %s: %s", self._endpoint, error)
-        self._lag.sample(time.monotonic(), self._log.state.executed)  # a server falls behind while it is down, too
+        self._lag.sample(runtime.monotonic(), self._log.state.executed)  # a server falls behind while it is down, too
         self.last_poll = replace(
             poll,
             error=error,
@@ -275,9 +276,18 @@ def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSet
 class ServerMonitor:
     """The pollers of all managed servers. Any thread may read `polls`. Call `close` once."""
 
-    def __init__(self, settings: SourceSettings, log: Log, may_change: MayChange, is_comparable: IsComparable) -> None:
+    def __init__(
+        self,
+        settings: SourceSettings,
+        log: Log,
+        may_change: MayChange,
+        is_comparable: IsComparable,
+        connections: Connections,
+    ) -> None:
         """Start polling ``settings.servers``."""
-        self._start = partial(_Poller, log=log, may_change=may_change, is_comparable=is_comparable)
+        self._start = partial(
+            _Poller, log=log, may_change=may_change, is_comparable=is_comparable, connections=connections
+        )
         self._pollers: Mapping[Address, _Poller] = {}
         self.update(settings)
 
@@ -302,7 +312,7 @@ class ServerMonitor:
     @property
     def polls(self) -> Mapping[Address, LastPoll]:
         """The last poll of each server, with its age now."""
-        now = time.monotonic()  # first: a delay here must not make a server look silent
+        now = runtime.monotonic()  # first: a delay here must not make a server look silent
         polls = {endpoint: poller.last_poll for endpoint, poller in self._pollers.items()}
         return {endpoint: replace(poll, age=max(0.0, now - poll.at)) for endpoint, poll in polls.items()}
 

@@ -10,8 +10,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import socket
-import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 from functools import partial
@@ -23,9 +21,7 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberStatus
-from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.auth_plugins import UnknownKeyError
-from kingbus_node.dbserver.client.connection import brief_connection
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError, Unanswered
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.same_server import read_key_like
@@ -33,12 +29,13 @@ from kingbus_node.failover.faults import is_gone, probing_candidate
 from kingbus_node.failover.monitor import lost_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found, Outage
+from kingbus_node.failover.rounds import repeating
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.threads import in_thread
 
@@ -64,10 +61,10 @@ class OutageWatch:
         self._ingest = ingest
         self._recheck_at = 0.0
         self._reset()
-        rpc.register(cluster, _REACH_RPC, self._handle_reach)
+        topology.connections.answer_nodes(cluster, _REACH_RPC, self._handle_reach)
 
     def _reset(self, source: Address | None = None) -> None:
-        self._source, self._since = source, time.monotonic()
+        self._source, self._since = source, runtime.monotonic()
         self._ask_at = self._probe_at = 0.0
         self._answers: tuple[Found, bool] | None = None  # `Outage.found` and `Outage.is_confirmed`
         self._asking: Future[tuple[Found, bool]] | None = None
@@ -77,24 +74,12 @@ class OutageWatch:
 
     @contextlib.contextmanager
     def running(self, leader_term: LeaderTerm) -> Iterator[None]:
-        stopped = threading.Event()
-        thread = threading.Thread(target=self._run, args=(leader_term, stopped), name="outage-watch", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            stopped.set()
-            thread.join()
+        def run_round() -> None:
+            self._watch(leader_term)
+            self._recheck_nodes(leader_term)
 
-    def _run(self, leader_term: LeaderTerm, stopped: threading.Event) -> None:
-        while not stopped.wait(_INTERVAL):
-            try:
-                self._watch(leader_term)
-                self._recheck_nodes(leader_term)
-            except (ConsensusError, ConfigError) as error:
-                logger.debug("cannot act on the source's outage now: %s", error)
-            except Exception:
-                logger.exception("unexpected error while watching the source")
+        with repeating("outage-watch", _INTERVAL, run_round):
+            yield
         self._reset()
 
     def _watch(self, leader_term: LeaderTerm) -> None:
@@ -107,22 +92,22 @@ class OutageWatch:
         self._ask_nodes(leader_term, seen)
         self._ask_candidate(seen)
         if self._answers is not None:
-            seconds = time.monotonic() - self._since
+            seconds = runtime.monotonic() - self._since
             self._topology.outage = Outage(seen.source, seconds, *self._answers, self._candidate_reaches)
             if is_gone(self._topology.observe()):
                 self._topology.withdraw_route(leader_term, seen.source)
 
     def _ask_nodes(self, leader_term: LeaderTerm, seen: Observation) -> None:
         """Start the next round of questions if it is due, and take the answers of one that has ended."""
-        if self._asking is None and time.monotonic() >= self._ask_at:
+        if self._asking is None and runtime.monotonic() >= self._ask_at:
             # Without failover, the reader tries several endpoints in turn.
             endpoint = seen.source if seen.is_managed else seen.reader.endpoint
             self._asking = in_thread(_QUESTION, partial(self._compare_nodes, leader_term, endpoint))
         if (asking := self._asking) is not None and asking.done():
-            self._asking, self._ask_at = None, time.monotonic() + _ASK_AGAIN_SLOWLY
+            self._asking, self._ask_at = None, runtime.monotonic() + _ASK_AGAIN_SLOWLY
             self._answers = found, is_confirmed = asking.result()
             if seen.is_managed and not (is_confirmed and found in (Found.UNKNOWN_LOGIN, Found.REFUSAL)):
-                self._ask_at = time.monotonic() + _ASK_AGAIN
+                self._ask_at = runtime.monotonic() + _ASK_AGAIN
 
     def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> tuple[Found, bool]:
         """Return what this node finds, and whether the others confirm an outage. Hand over to one that has none."""
@@ -142,13 +127,13 @@ class OutageWatch:
         logger.warning("cannot reach %s, but node %s can: transferring the leadership there", source, voter.name)
         own = self._cluster.address
         self._topology.record(leader_term, lambda old: Metadata.cut_off_nodes.to(sorted({*old.cut_off_nodes, own})))
-        self._cluster.membership.transfer(voter.name, time.monotonic() + _TRANSFER_TIMEOUT)
+        self._cluster.membership.transfer(voter.name, runtime.monotonic() + _TRANSFER_TIMEOUT)
 
     def _recheck_nodes(self, leader_term: LeaderTerm) -> None:
         """Keep a node's priority from making it the leader again until it reaches the source."""
         cut_off = frozenset(self._topology.metadata.cut_off_nodes)
         self._cluster.ignore_priorities(cut_off)
-        if not cut_off or time.monotonic() < self._recheck_at or not (reader := self._ingest.status()).is_receiving:
+        if not cut_off or runtime.monotonic() < self._recheck_at or not (reader := self._ingest.status()).is_receiving:
             return
 
         def recheck() -> None:
@@ -158,16 +143,16 @@ class OutageWatch:
                 leader_term, lambda old: Metadata.cut_off_nodes.to(sorted({*old.cut_off_nodes} - back))
             )
 
-        self._recheck_at = time.monotonic() + _ASK_AGAIN_SLOWLY
+        self._recheck_at = runtime.monotonic() + _ASK_AGAIN_SLOWLY
         in_thread(_QUESTION, recheck)
 
     def _ask_candidate(self, seen: Observation) -> None:
         """Let a candidate try until it fails once. An attempt can take seconds, for which a promotion would wait."""
         if (probe := self._probe) is not None and probe.done():
-            self._probe, self._probe_at = None, time.monotonic() + _ASK_AGAIN
+            self._probe, self._probe_at = None, runtime.monotonic() + _ASK_AGAIN
             if (reaches := probe.result()) is not None:
-                self._candidate_reaches, self._probe_at = reaches, time.monotonic() + _ASK_AGAIN_SLOWLY
-        is_due = self._probe is None and self._candidate_reaches is not False and time.monotonic() >= self._probe_at
+                self._candidate_reaches, self._probe_at = reaches, runtime.monotonic() + _ASK_AGAIN_SLOWLY
+        is_due = self._probe is None and self._candidate_reaches is not False and runtime.monotonic() >= self._probe_at
         if is_due and (candidate := probing_candidate(seen)) is not None:
             self._probe = in_thread(_QUESTION, partial(self._try_from, candidate, seen.source))
 
@@ -186,7 +171,9 @@ class OutageWatch:
     def _ask(self, node: MemberStatus, source: Address) -> bool | None:
         """Return whether a node reaches the source, or None if it does not say."""
         try:
-            response = rpc.call(self._cluster, node, _REACH_RPC, str(source), _REACH_TIMEOUT)
+            response = self._topology.connections.call_node(
+                self._cluster, node, _REACH_RPC, str(source), _REACH_TIMEOUT
+            )
         except rpc.RpcError:
             return None
         return None if response is None else response is True
@@ -201,9 +188,9 @@ class OutageWatch:
 
     def _look(self, endpoint: Address) -> Found:
         """Log in as the reader would. If a waiting commit blocks that, a standby session still reaches the source."""
-        state, settings, started = self._topology.state, self._topology.settings(), time.monotonic()
+        state, settings, started = self._topology.state, self._topology.settings(), runtime.monotonic()
         try:
-            with brief_connection(endpoint, settings, _LOGIN_TIMEOUT) as server:
+            with self._topology.connections.as_reader(endpoint, settings, _LOGIN_TIMEOUT) as server:
                 if (identity := source_identity(state)) and read_key_like(server, identity) != identity:
                     return Found.OTHER_SERVER
                 has_history = self._topology.is_managed and not state.metadata.settings.accept_missing
@@ -212,7 +199,7 @@ class OutageWatch:
         except ServerError as error:
             if isinstance(error, Unanswered) and self._ingest.standby.is_answered():
                 return Found.SOURCE
-            return _classify(error, has_timed_out=time.monotonic() - started >= _LOGIN_TIMEOUT)
+            return _classify(error, has_timed_out=runtime.monotonic() - started >= _LOGIN_TIMEOUT)
 
 
 def _is_suspect(seen: Observation) -> bool:

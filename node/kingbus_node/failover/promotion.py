@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -30,6 +29,7 @@ from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.suggestions import suggest
@@ -73,11 +73,11 @@ class Progress:
     @contextlib.contextmanager
     def step(self, stage: Stage, target: Address | str) -> Iterator[None]:
         """Time a step of the promotion of `target`, and list it once it has succeeded."""
-        started, step = time.monotonic(), stage.step(self.old_source, target)
+        started, step = runtime.monotonic(), stage.step(self.old_source, target)
         self.current_step, self.waiting = step.text, ""
         logger.info("promotion: %s", step.text)
         yield
-        self.steps.append(replace(step, seconds=round(time.monotonic() - started, 3)))
+        self.steps.append(replace(step, seconds=round(runtime.monotonic() - started, 3)))
 
 
 class PromotionRunner:
@@ -195,7 +195,7 @@ class PromotionRunner:
         writes. A candidate that loses its node is repointed.
         """
         target, repointer = Address.parse(request.to), Repointer(self._topology)
-        log_gtids, started = self._topology.state.executed, time.monotonic()
+        log_gtids, started = self._topology.state.executed, runtime.monotonic()
         if log_gtids is None:
             raise CommandRejected(
                 "the cluster has no transactions yet, so it cannot tell whether the candidate has caught up. See "
@@ -215,7 +215,7 @@ class PromotionRunner:
                 raise CommandRejected(f"{request.to}{lacks} {why}")
             if self._has_recovered(failed):
                 timeout = _CATCH_UP_TIMEOUT
-            if timeout is not None and time.monotonic() - started > timeout:
+            if timeout is not None and runtime.monotonic() - started > timeout:
                 if waiting:
                     raise _not_ready(target, waiting)
                 missing = unapplied_gtids(status, log_gtids)
@@ -259,7 +259,7 @@ class PromotionRunner:
                     raise _not_ready(target, str(error)) from error
                 progress.wait_for(target, str(error))
             self._check_current(leader_term, request)
-            time.sleep(_STOP_POLL_INTERVAL)
+            runtime.sleep(_STOP_POLL_INTERVAL)
         if is_repointing(target, self._topology.state):
             mark_repointing(self._topology, leader_term, target, repointing=False)
 
@@ -275,7 +275,7 @@ class PromotionRunner:
                 raise CommandRejected(blocked_message(source, blockers))
             closing = Metadata.writable.to(Writable(str(source), closing=True))
             self._topology.record(leader_term, closing | event_metadata(status))
-        progress.read_only_at = time.monotonic()
+        progress.read_only_at = runtime.monotonic()
         try:
             with progress.step(Stage.READ_ONLY, request.to):
                 if blockers:
@@ -382,14 +382,14 @@ class PromotionRunner:
                 self._topology.record(leader_term, Metadata.writable.to(False))
                 progress.warnings.append(f"{target} takes no writes, because it {describe_drained(target)}")
             if request is not None:  # last: a new leader must enable events
-                finished = FinishedPromotion(request.number, request.to, request.former, int(time.time()))
+                finished = FinishedPromotion(request.number, request.to, request.former, int(runtime.time()))
                 self._topology.record(leader_term, Metadata.last_promotion.to(finished), finished=request)
 
     def _open(self, leader_term: LeaderTerm, target: Address, server: ManagedServer, progress: Progress) -> None:
         """Let applications and scheduled events write to the source. Raises ServerDrained."""
         with progress.step(Stage.WRITABLE, target):
             server.make_writable(self._topology.deadline(), events=self._topology.metadata.event_scheduler)
-        progress.writable_at = time.monotonic()
+        progress.writable_at = runtime.monotonic()
         self._topology.record(leader_term, Metadata.writable.to(Writable(str(target))))
         try:
             events, errors = server.enable_events(self._topology.metadata.disabled_events)

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
-from collections.abc import Iterator
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.config.loader import ConfigError
 from kingbus_node.failover.read_decisions import briefly_polled, decide_readers, why_no_reads
+from kingbus_node.failover.rounds import repeating
 from kingbus_node.failover.topology import Topology
-from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.metadata import Metadata, ReadRoute
 
 logger = logging.getLogger(__name__)
@@ -20,27 +17,9 @@ logger = logging.getLogger(__name__)
 _INTERVAL: Final = 0.5
 
 
-@contextlib.contextmanager
-def routing_reads(topology: Topology, leader_term: LeaderTerm) -> Iterator[None]:
+def routing_reads(topology: Topology, leader_term: LeaderTerm) -> contextlib.AbstractContextManager[None]:
     """Update the route for the duration of the block, in which the servers must be polled."""
-    stopped = threading.Event()
-
-    def run() -> None:
-        while not stopped.wait(_INTERVAL):
-            try:
-                _update_route(topology, leader_term)
-            except (ConsensusError, ConfigError) as error:
-                logger.debug("cannot update the route for reads now: %s", error)
-            except Exception:
-                logger.exception("unexpected error while routing reads")
-
-    thread = threading.Thread(target=run, name="read-router", daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        stopped.set()
-        thread.join()
+    return repeating("read-router", _INTERVAL, lambda: _update_route(topology, leader_term))
 
 
 def _update_route(topology: Topology, leader_term: LeaderTerm) -> None:

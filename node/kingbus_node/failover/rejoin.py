@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -27,6 +26,7 @@ from kingbus_node.failover.repoint import await_connected, repoint
 from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import plaintext_password
 from kingbus_node.source.metadata import source_identity
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -118,7 +118,7 @@ def rejoin_server(
         if not topology.observe().with_poll(endpoint, LastPoll(status)).awaits_xa(endpoint):
             server.unfence(topology.deadline())
     if not status.marks:  # at once, because whatever an administrator does to a replica must stay
-        topology.record(leader_term, lambda old: close_rejoin(old, topology.config, endpoint, time.time()))
+        topology.record(leader_term, lambda old: close_rejoin(old, topology.config, endpoint, runtime.time()))
 
 
 def _start_replica(
@@ -170,9 +170,9 @@ def _verify_replicating(
     """Watch a replica until it has applied the current log, or for a few seconds, and return its last poll. Raise
     CommandRejected if it fails.
     """
-    log_gtids, started = topology.state.executed, time.monotonic()
+    log_gtids, started = topology.state.executed, runtime.monotonic()
     while True:
-        status, watched = server.poll(), time.monotonic() - started
+        status, watched = server.poll(), runtime.monotonic() - started
         upstream = status.upstream
         if upstream is None or upstream.error or upstream.receiver is not Receiver.CONNECTED:
             why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"
@@ -183,7 +183,7 @@ def _verify_replicating(
         if watched >= (_MIN_WATCH if has_caught_up else _MAX_WATCH):
             return status
         check_turn()
-        time.sleep(_POLL_INTERVAL)
+        runtime.sleep(_POLL_INTERVAL)
 
 
 def _upstream(

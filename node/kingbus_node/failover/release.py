@@ -7,7 +7,6 @@ until it has read what the source committed alone. It then manages the source ag
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,6 +19,7 @@ from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology, without_servers
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.metadata import Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
@@ -50,14 +50,14 @@ def release_source(topology: Topology, cluster: Cluster, managers: Sequence[Lead
             _stop_managing(topology, managers)
             _release(topology, leader_term)
         except (ConsensusError, ServerError, CommandRejected) as error:
-            if time.monotonic() >= deadline:
+            if runtime.monotonic() >= deadline:
                 logger.error(
                     "cannot release %s: %s. If its commits hang, see docs/tasks/take-writes-without-the-cluster.md",
                     topology.source(),
                     error,
                 )
                 return
-            time.sleep(_RETRY_INTERVAL)
+            runtime.sleep(_RETRY_INTERVAL)
 
 
 def _stop_managing(topology: Topology, managers: Sequence[LeaderThread]) -> None:

@@ -8,7 +8,6 @@ the replica only reconnects there, and moves to a node only if that fails while 
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Mapping
 from typing import Final
 
@@ -22,6 +21,7 @@ from kingbus_node.failover.protection import is_repointing
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import own_upstream
 from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -59,11 +59,11 @@ class Repointer:
             if is_marked and not lock.locked():  # it was interrupted, and is no longer needed
                 mark_repointing(self._topology, leader_term, endpoint, repointing=False)
             return False
-        since = self._stranded_since.setdefault(endpoint, time.monotonic())
+        since = self._stranded_since.setdefault(endpoint, runtime.monotonic())
         if status.stopping:
             self._report_stopping(endpoint, status.stopping)
             return True
-        if time.monotonic() - since < (_URGENT_PATIENCE if urgent else _PATIENCE):
+        if runtime.monotonic() - since < (_URGENT_PATIENCE if urgent else _PATIENCE):
             return True
         if lock.acquire(blocking=False):  # otherwise `rejoin` is at work
             try:
@@ -108,7 +108,7 @@ def repoint(
             server.repoint(address, topology.deadline)
         except StillStopping:
             if (upstream := server.upstream()) is not None and upstream.receiver is not Receiver.CONNECTED:
-                topology.hung_at[upstream.address] = time.monotonic()
+                topology.hung_at[upstream.address] = runtime.monotonic()
             raise
         failure = await_connected(topology, server)
         if failure is None:
@@ -127,13 +127,13 @@ def repoint(
 
 def await_connected(topology: Topology, server: ManagedServer) -> str | None:
     """Wait for a receiver that was just started to connect to this cluster. Return why it did not, or None."""
-    started = time.monotonic()
+    started = runtime.monotonic()
     while (upstream := server.upstream()) is not None:
         if upstream.receiver is Receiver.CONNECTED and (upstream.uuid or upstream.server_id):
             return None if topology.observe().is_this_cluster(upstream) else "it is not this cluster"
-        if time.monotonic() - started > (_STALE_ERROR_TIME if upstream.error else _CONNECT_TIMEOUT):
+        if runtime.monotonic() - started > (_STALE_ERROR_TIME if upstream.error else _CONNECT_TIMEOUT):
             return _failure(upstream)
-        time.sleep(_POLL_INTERVAL)
+        runtime.sleep(_POLL_INTERVAL)
     return "its replication was reset"
 
 

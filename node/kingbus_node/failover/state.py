@@ -50,7 +50,7 @@ def read_fallback(config: Config, metadata: Metadata) -> Address | None:
 
 @dataclass(frozen=True, slots=True)
 class Routes:
-    """What a node tells a load balancer, as of the log entry `index`."""
+    """The routes that a node reports to a load balancer, as of the log entry `index`."""
 
     index: int
     source: str | None

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
-import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
@@ -18,9 +16,9 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
-from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
+from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor, unapplied_gtids
 from kingbus_node.failover.nodes import node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
@@ -34,6 +32,7 @@ from kingbus_node.source.settings import first_endpoint, managed_settings
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion, Writable
 from kingbus_node.store.state import LogState
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.waiting import wait_until
@@ -60,7 +59,9 @@ class Topology:
         ingest: IngestManager,
         filtered_users: Callable[[], Collection[str]],
         stale_logins: Callable[[], dict[str, str]],
+        connections: Connections,
     ) -> None:
+        self.connections = connections
         self._live = live
         self._log = log
         self._cluster = cluster
@@ -68,10 +69,10 @@ class Topology:
         self._filtered_users = filtered_users
         self._stale_logins = stale_logins
         self._monitor: ServerMonitor | None = None
-        self._monitor_lock = threading.Lock()  # for changes of the monitor and of its servers
+        self._monitor_lock = runtime.Lock()  # for changes of the monitor and of its servers
         self._round_config: Config | None = None  # as of the start of the controller's round; None without polling
         self._named = set(live.current.source.servers)  # by this node's file, since the node started
-        self._repoint_locks: dict[Address, threading.Lock] = {}
+        self._repoint_locks: dict[Address, runtime.Lock] = {}
         self.repoint_failures: dict[Address, str] = {}  # see `Observation`
         self.outage: Outage | None = None
         self.hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
@@ -132,7 +133,9 @@ class Topology:
         """Poll the servers for the duration of the block. Raises ConfigError."""
         is_comparable = partial(self._is_comparable, leader_term)
         with self._monitor_lock:
-            self._monitor = monitor = ServerMonitor(self.settings(), self._log, self._may_change, is_comparable)
+            self._monitor = monitor = ServerMonitor(
+                self.settings(), self._log, self._may_change, is_comparable, self.connections
+            )
         try:
             yield
         finally:
@@ -174,7 +177,7 @@ class Topology:
         A follower can serve a transaction before this node has applied its commit, or after another node has become
         the leader. Either would make a healthy replica look errant.
         """
-        polled_at = time.monotonic()
+        polled_at = runtime.monotonic()
         if endpoint == self.source() or not looks_errant(self._log.state, status):
             return True
         try:
@@ -253,21 +256,21 @@ class Topology:
         """Poll a server now, over the connection that would change it. Return an observation with that poll, and the
         poll's result. A server that was just retired counts as not polled. Raises ServerError or ConsensusError.
         """
-        started, log_gtids = time.monotonic(), self._log.state.executed
+        started, log_gtids = runtime.monotonic(), self._log.state.executed
         status = server.poll()
         # A replica can have a transaction whose commit this node has not applied yet.
-        leader_term.barrier(time.monotonic() + _COMMIT_TIMEOUT)
+        leader_term.barrier(runtime.monotonic() + _COMMIT_TIMEOUT)
         seen = self.observe()
         poll = LastPoll(status, at=started, log_gtids=log_gtids, earlier_xa=seen.poll(endpoint).earlier_xa)
         return seen.with_poll(endpoint, poll if self.manages(endpoint) else LastPoll()), status
 
     def observe_for_promotion(self) -> Observation:
         """Wait for polls from which a candidate can be chosen, and for the repointing of the only ones that could."""
-        started = time.monotonic()
-        while not _is_complete((seen := self.observe()).polls) and time.monotonic() - started < _POLL_WAIT:
-            time.sleep(_POLL_INTERVAL)
-        while seen.awaits_repointing() and time.monotonic() - started < _REPOINT_WAIT:
-            time.sleep(_REPOINT_POLL_INTERVAL)
+        started = runtime.monotonic()
+        while not _is_complete((seen := self.observe()).polls) and runtime.monotonic() - started < _POLL_WAIT:
+            runtime.sleep(_POLL_INTERVAL)
+        while seen.awaits_repointing() and runtime.monotonic() - started < _REPOINT_WAIT:
+            runtime.sleep(_REPOINT_POLL_INTERVAL)
             seen = self.observe()
         return seen
 
@@ -275,7 +278,7 @@ class Topology:
 
     def connect(self, endpoint: Address) -> ManagedServer:
         """Open an admin connection. Make changes over it only within `changing`."""
-        return connect_admin(endpoint, self.settings(), self.metadata.cluster_uuid)
+        return self.connections.as_admin(endpoint, self.settings(), self.metadata.cluster_uuid)
 
     @contextlib.contextmanager
     def changing(self, endpoint: Address) -> Iterator[None]:
@@ -288,7 +291,7 @@ class Topology:
             self._outdate(endpoint)
 
     def _outdate(self, endpoint: Address) -> None:
-        self._changed_at[endpoint] = time.monotonic()
+        self._changed_at[endpoint] = runtime.monotonic()
         self.poll_now(endpoint)
 
     @contextlib.contextmanager
@@ -296,9 +299,9 @@ class Topology:
         with self.changing(endpoint), self.connect(endpoint) as server:
             yield server
 
-    def repoint_lock(self, endpoint: Address) -> threading.Lock:
+    def repoint_lock(self, endpoint: Address) -> runtime.Lock:
         """Return the lock that is held while a server is pointed at the cluster."""
-        return self._repoint_locks.setdefault(endpoint, threading.Lock())
+        return self._repoint_locks.setdefault(endpoint, runtime.Lock())
 
     def deadline(self) -> float:
         """Return the deadline for changes of access mode: the earliest time at which a new leader could make any."""

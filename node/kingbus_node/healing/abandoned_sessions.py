@@ -8,12 +8,12 @@ for its end. So any session with that tag that the healer finds is abandoned.
 from __future__ import annotations
 
 import logging
-import time
 from typing import Final
 
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.sessions import read_tagged_sessions
 from kingbus_node.failover.topology import Topology
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ class AbandonedSessions:
 
     def end(self) -> None:
         topology = self._topology
-        if not (topology.is_managed and topology.metadata.rejoins) or time.monotonic() < self._due_at:
+        if not (topology.is_managed and topology.metadata.rejoins) or runtime.monotonic() < self._due_at:
             return
         for endpoint, poll in topology.observe().polls.items():
             if poll.current is not None and (poll.current.is_held or endpoint not in self._searched):
@@ -49,7 +49,7 @@ class AbandonedSessions:
                     self._searched.add(endpoint)
                 except ServerError as error:
                     logger.debug("cannot end the abandoned sessions on %s now: %s", endpoint, error)
-        self._due_at = time.monotonic() + _INTERVAL
+        self._due_at = runtime.monotonic() + _INTERVAL
 
     def _end_on(self, endpoint: Address) -> None:
         topology = self._topology

@@ -15,7 +15,6 @@ import re
 import shutil
 import socket
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -34,6 +33,7 @@ from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.threads import Background
@@ -183,7 +183,7 @@ class ErrantFiles(Background):
             if not digest.hexdigest().startswith(file_id):
                 raise OSError("the file did not arrive whole")
         fsync_directory(self._directory)
-        self.prune(time.time())
+        self.prune(runtime.time())
 
     def prune(self, now: float) -> None:
         """Delete this node's oldest files beyond `MAX_AGE` and `MAX_BYTES`."""
@@ -198,7 +198,7 @@ class ErrantFiles(Background):
 
     def _run(self) -> None:
         while not self._stopping.wait(_PRUNE_INTERVAL):
-            self.prune(time.time())
+            self.prune(runtime.time())
 
     # Fetching
 
@@ -242,7 +242,7 @@ class ErrantFiles(Background):
     def _request(self, member: MemberStatus, line: str) -> Iterator[tuple[socket.socket, BinaryIO]]:
         if (info := self._cluster.info_of(member.address)) and REJOIN_KEY not in info:
             raise OSError("it must be upgraded first")
-        with self._cluster.open_stream(member.address, _STREAM, time.monotonic() + _CONNECT_TIMEOUT) as connection:
+        with self._cluster.open_stream(member.address, _STREAM, runtime.monotonic() + _CONNECT_TIMEOUT) as connection:
             connection.settimeout(_IO_TIMEOUT)
             connection.sendall(f"{line}\n".encode())
             with connection.makefile("rb") as response:

@@ -7,7 +7,6 @@ state is in `Metadata.rejoins` and on the servers, so the next leader continues.
 from __future__ import annotations
 
 import logging
-import time
 from typing import Final
 
 from kingbus_node.api.failover import AutomaticRejoin, RejoinState
@@ -25,6 +24,7 @@ from kingbus_node.healing.errant_files import without_expired
 from kingbus_node.healing.rewind_process import NodeServices, RewindProcess
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -42,12 +42,14 @@ class Healer:
         self.thread = LeaderThread("healing", self._lead)
 
     def _lead(self, term: LeaderTerm) -> None:
-        start_at = time.monotonic() + self._topology.config.raft.election_timeout  # see rule 2 in `failover.controller`
+        start_at = (
+            runtime.monotonic() + self._topology.config.raft.election_timeout
+        )  # see rule 2 in `failover.controller`
         self._abandoned.search_again()
         while not self.thread.is_over(term):
             try:
                 self._track(term)
-                if time.monotonic() >= start_at:
+                if runtime.monotonic() >= start_at:
                     self._abandoned.end()
                     self._heal(term)
             except (ConsensusError, ConfigError) as error:
@@ -58,7 +60,7 @@ class Healer:
 
     def _track(self, term: LeaderTerm) -> None:
         """Keep the records up to date in every mode, so that turning ``rejoin`` on finds only what is still due."""
-        topology, now = self._topology, time.time()
+        topology, now = self._topology, runtime.time()
 
         def change(metadata: Metadata) -> Changes:
             opened = open_rejoins(metadata, topology.config, now) if topology.is_managed else {}
@@ -72,7 +74,7 @@ class Healer:
             return
         seen, due = self._topology.observe(), dict[Address, RejoinAction]()
         for endpoint in map(Address.parse, seen.metadata.rejoins):
-            decision = decide_rejoin(seen, endpoint, time.time())
+            decision = decide_rejoin(seen, endpoint, runtime.time())
             if decision is not None and decision.action is not None:
                 due[endpoint] = decision.action
             elif decision is not None:
@@ -98,7 +100,7 @@ class Healer:
         topology = self._topology
         with topology.connect(endpoint) as server:
             seen, _ = topology.observe_again(term, endpoint, server)
-            decision = decide_rejoin(seen, endpoint, time.time())
+            decision = decide_rejoin(seen, endpoint, runtime.time())
             if decision is None or not self._record(term, endpoint, _record_of(seen, endpoint), decision):
                 return None
             if decision.action is RejoinAction.REJOIN:
@@ -112,7 +114,7 @@ class Healer:
 
     def _record(self, term: LeaderTerm, endpoint: Address, old: AutomaticRejoin, decision: RejoinDecision) -> bool:
         """Record a decision about `old`. Return False if a command has changed that record meanwhile."""
-        name, new = str(endpoint), decision.applied_to(old, time.time())
+        name, new = str(endpoint), decision.applied_to(old, runtime.time())
 
         def change(metadata: Metadata) -> Changes:
             return Metadata.rejoins.to({**metadata.rejoins, name: new}) if metadata.rejoins[name] == old else {}

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -24,6 +22,7 @@ from kingbus_node.healing.errant_files import ErrantFiles, with_saved
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.store.entry import Json
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.children import ChildProcess
 from kingbus_node.util.control import ControlSocket
@@ -66,7 +65,7 @@ class RewindProcess:
         """`is_over` returns whether this node has stopped leading."""
         self._topology, self._node, self._term, self._server, self._is_over = topology, node, term, server, is_over
         self._promotion = topology.metadata.rejoins[str(server)].promotion
-        self._exited = threading.Event()
+        self._exited = runtime.Event()
         self._is_cancelled = False
         self._failure: RejoinDecision | None = after_failure(
             server, "its process has ended early: see the leader's log"
@@ -92,7 +91,7 @@ class RewindProcess:
                 pass
         finally:
             process.stop()
-            process.join(time.monotonic() + _EXIT_TIMEOUT)
+            process.join(runtime.monotonic() + _EXIT_TIMEOUT)
         return None if self._must_end() else self._failure
 
     def _must_end(self) -> bool:
@@ -120,7 +119,9 @@ class RewindProcess:
 
     def state(self) -> dict[str, Json]:
         self.confirm()
-        self._term.barrier(time.monotonic() + _BARRIER_TIMEOUT)  # a follower may have served the server more than this
+        self._term.barrier(
+            runtime.monotonic() + _BARRIER_TIMEOUT
+        )  # a follower may have served the server more than this
         return self._topology.state.to_json()
 
     def keep(self, path: Path, gtids: str, transactions: int) -> str:
@@ -131,7 +132,7 @@ class RewindProcess:
             id=file_id,
             server=str(self._server),
             promotion=self._promotion,
-            time=int(time.time()),
+            time=int(runtime.time()),
             transactions=transactions,
             gtids=gtids[:_MAX_GTIDS],
             bytes=size,

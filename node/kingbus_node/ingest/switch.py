@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
@@ -43,6 +41,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.suggestions import suggest
 
@@ -65,7 +64,7 @@ class CommandLock:
     """
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._changed = runtime.Condition()
         self._holder: tuple[str, float] | None = None
 
     @contextlib.contextmanager
@@ -74,13 +73,13 @@ class CommandLock:
         with self._changed:
             while self._holder is not None:
                 other, started = self._holder
-                elapsed = time.monotonic() - started
+                elapsed = runtime.monotonic() - started
                 if elapsed >= MAX_QUEUE_TIME:
                     raise CommandRejected(
                         f"{other} (for {elapsed:.0f} s so far): try again when it has finished", Rejection.UNAVAILABLE
                     )
                 self._changed.wait(MAX_QUEUE_TIME - elapsed)
-            self._holder = command, time.monotonic()
+            self._holder = command, runtime.monotonic()
         try:
             yield
         finally:
@@ -223,7 +222,7 @@ class SourceSwitcher:
         wanted = self._settings_after(changes)
         replica = ReplicaIdentity(wanted.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
         deleted, unlogged = deleted_domains(self._log), state.unlogged
-        started = progressed = time.monotonic()
+        started = progressed = runtime.monotonic()
         before = ""
         while True:
             log_gtids = None if reset_log else state.executed
@@ -246,7 +245,7 @@ class SourceSwitcher:
             if not force:
                 self._refuse_own_replica(result)
             if result.missing != before:
-                before, progressed = result.missing, time.monotonic()
+                before, progressed = result.missing, runtime.monotonic()
             if result.purged and not accept_purged:
                 raise CommandRejected(
                     f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged}). "
@@ -258,7 +257,7 @@ class SourceSwitcher:
                 if result.missing:
                     logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.missing)
                 return result
-            now = time.monotonic()
+            now = runtime.monotonic()
             if now - progressed >= STALL_TIMEOUT or now - started >= CATCH_UP_TIMEOUT:
                 if gtid := check_gtid_reuse(self._log, wanted, result):
                     raise CommandRejected(
@@ -277,7 +276,7 @@ class SourceSwitcher:
                     "while replicas keep them",
                     missing=result.missing,
                 )
-            time.sleep(_POLL_INTERVAL)  # another server's progress can only be polled
+            runtime.sleep(_POLL_INTERVAL)  # another server's progress can only be polled
 
     def _refuse_own_replica(self, result: Preflight) -> None:
         """Refuse a MariaDB server that seems to replicate from this node. MariaDB does not reveal its source to this

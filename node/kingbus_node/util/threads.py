@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
+
+from kingbus_node.util import runtime
 
 _T = TypeVar("_T")
 
@@ -15,9 +16,9 @@ class Background(ABC):
     """A component with one thread, which calls `_run`. That returns once `_stopping` is set. It cannot be restarted."""
 
     def __init__(self, name: str, stop_timeout: float | None = None) -> None:
-        self._stopping = threading.Event()
+        self._stopping = runtime.Event()
         self._stop_timeout = stop_timeout
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = runtime.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
@@ -34,7 +35,7 @@ class Background(ABC):
 
 def in_thread(name: str, work: Callable[[], _T]) -> Future[_T]:
     """Run `work` in a new thread. Raises RuntimeError at the limit of threads."""
-    future = Future[_T]()
+    future = runtime.Future[_T]()
 
     def run() -> None:
         try:
@@ -42,5 +43,5 @@ def in_thread(name: str, work: Callable[[], _T]) -> Future[_T]:
         except Exception as error:  # noqa: BLE001 - `Future.result` raises it
             future.set_exception(error)
 
-    threading.Thread(target=run, name=name, daemon=True).start()
+    runtime.Thread(target=run, name=name, daemon=True).start()
     return future

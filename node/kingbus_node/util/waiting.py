@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
+
+from kingbus_node.util import runtime
 
 _T = TypeVar("_T")
 Pause = Callable[[float], object]
@@ -16,11 +17,11 @@ def polling(seconds: float, interval: float | Callable[[float], float], pause: P
 
     `interval` may be a function of the time waited. The code after the loop handles the timeout.
     """
-    started = time.monotonic()
+    started = runtime.monotonic()
     yield 0.0
-    while (waited := time.monotonic() - started) < seconds:
-        (pause or time.sleep)(interval(waited) if callable(interval) else interval)
-        yield time.monotonic() - started
+    while (waited := runtime.monotonic() - started) < seconds:
+        (pause or runtime.sleep)(interval(waited) if callable(interval) else interval)
+        yield runtime.monotonic() - started
 
 
 def wait_until(condition: Callable[[], _T], seconds: float, interval: float, pause: Pause | None = None) -> _T | None:

@@ -72,6 +72,6 @@ def test_member_need_not_reach_commits_made_during_the_wait(cluster, monkeypatch
 
     pauses = []
     change_member(cluster, "node-3", match_index=9)
-    monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=time.monotonic, sleep=advance))
+    monkeypatch.setattr(waiting, "runtime", SimpleNamespace(monotonic=time.monotonic, sleep=advance))
     assert kingbus(cluster, "wait", "nodes", "--timeout", "30s") == (0, "")
     assert pauses == [1]

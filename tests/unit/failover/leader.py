@@ -14,6 +14,7 @@ from unit.failover.observations import observation
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.nodes import INFO_SERVE
 from kingbus_node.failover.topology import Topology
 
@@ -67,7 +68,13 @@ class Leader(Topology):
         )
         self.ingest = SimpleNamespace(status=lambda: self.reader, metadata=SimpleNamespace(commit=self._commit))
         super().__init__(
-            LiveConfig(seen.config), SimpleNamespace(state=seen.state), self.cluster, self.ingest, list, dict
+            LiveConfig(seen.config),
+            SimpleNamespace(state=seen.state),
+            self.cluster,
+            self.ingest,
+            list,
+            dict,
+            Connections(),
         )
         self._monitor = SimpleNamespace(polls=seen.polls, poll_now=lambda _: None)
         self.outage = seen.outage

@@ -36,10 +36,10 @@ class CountingServer(ScriptedServer):
 
 
 def start_polling(monkeypatch, server, state, is_comparable=lambda *_: True):
-    monkeypatch.setattr(monitor, "connect_admin", lambda *_: server)
+    connections = SimpleNamespace(as_admin=lambda *_: server)
     monkeypatch.setattr(monitor, "_INTERVAL", 0.001)
     settings, log = SimpleNamespace(servers=[DB2]), SimpleNamespace(state=state)
-    return closing(monitor.ServerMonitor(settings, log, lambda *_: False, is_comparable))
+    return closing(monitor.ServerMonitor(settings, log, lambda *_: False, is_comparable, connections))
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ class Clock:
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
-    monkeypatch.setattr(waiting, "time", clock := Clock())
+    monkeypatch.setattr(waiting, "runtime", clock := Clock())
     return clock
 
 

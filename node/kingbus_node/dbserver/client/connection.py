@@ -48,7 +48,7 @@ from kingbus_node.dbserver.errors import (
     Unanswered,
 )
 from kingbus_node.dbserver.queries import Queries, Row
-from kingbus_node.util import pem, text_files
+from kingbus_node.util import pem, runtime, text_files
 from kingbus_node.util.addresses import Address, PinnedAddress
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.wakeup import Wakeup
@@ -396,7 +396,7 @@ class Interrupter:
     """Lets another thread interrupt a connection. Pass `wakeup` and `track` to `ServerConnection.open`."""
 
     def __init__(self) -> None:
-        self.stopped = threading.Event()
+        self.stopped = runtime.Event()
         self.wakeup = Wakeup()
         self._lock = threading.Lock()  # keeps a shutdown away from a descriptor that was closed and reused
         self._socket: socket.socket | None = None

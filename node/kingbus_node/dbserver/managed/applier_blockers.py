@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -21,6 +20,7 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.blockers import describe_sessions
 from kingbus_node.dbserver.managed.cluster_sessions import is_client
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.util import runtime
 
 _PATIENCE: Final = 2.0
 """Seconds that the applier must have waited. The locks of ordinary queries end sooner."""
@@ -71,7 +71,7 @@ class ApplierWatch:
         """Return who keeps the applier waiting, if anybody does. `executed`: the server's GTIDs now."""
         queries = self._server.queries
         sessions = {session.id: session for session in read_sessions(queries)}
-        now = _Sighting(time.monotonic(), executed, sessions, _read_transactions(queries))
+        now = _Sighting(runtime.monotonic(), executed, sessions, _read_transactions(queries))
         appliers = [session for session in sessions.values() if session.user == "system user"]
         for_table = [one.id for one in appliers if _WAITING.match(one.state)]
         if not for_table and not any(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import ClassVar, Final
@@ -34,6 +33,7 @@ from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.managed.variable_origins import OriginReader
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import wait_until
 from kingbus_node.util.wakeup import Wakeup
@@ -97,7 +97,7 @@ class ManagedServer(ABC):
         if deadline is not None:
             clock = float(self._server.required_value("SELECT UNIX_TIMESTAMP(NOW(6))"))
             # read after the server's clock, so that the deadline errs on the early side
-            left = deadline - time.monotonic()
+            left = deadline - runtime.monotonic()
             if left <= 0:
                 raise DeadlineMissedError(_LATE)
             condition = f"UNIX_TIMESTAMP(NOW(6)) < {clock + left:.6f}"

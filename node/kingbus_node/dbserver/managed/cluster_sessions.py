@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,6 +16,7 @@ from kingbus_node.dbserver.facts.sessions import (
 )
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.dbserver.semi_sync_dumps import read_lock_holders
+from kingbus_node.util import runtime
 
 _RECHECK_DELAY: Final = 0.2
 _MAX_MARIADB_READERS: Final = 3
@@ -72,7 +72,7 @@ def describe_other_readers(server: Queries, cluster: ClusterIdentity) -> tuple[s
     ]
     most = 1 if server.dialect.has_server_uuid else _MAX_MARIADB_READERS  # a dump ends the one with the same UUID
     if not others and len(readers) > most:
-        time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
+        runtime.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
         marked = read_lock_holders(server, cluster.uuid)  # a new leader ends the earlier ones after its own has begun
         remaining = {None if reader.id in marked else reader.id for reader in _read_consumers(server)}
         others = ["an unregistered reader"] if len(remaining) > most else []

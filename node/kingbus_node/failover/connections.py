@@ -1,0 +1,14 @@
+"""Every connection that failover opens, to a server or to another node. The simulator supplies its own."""
+
+from __future__ import annotations
+
+from kingbus_node.cluster import rpc
+from kingbus_node.dbserver.client.connection import brief_connection
+from kingbus_node.dbserver.managed.connect import connect_admin
+
+
+class Connections:
+    as_admin = staticmethod(connect_admin)
+    as_reader = staticmethod(brief_connection)
+    call_node = staticmethod(rpc.call)
+    answer_nodes = staticmethod(rpc.register)
