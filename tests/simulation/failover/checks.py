@@ -1,0 +1,138 @@
+"""What must hold at every step. The checks use the true state of the servers, which the product cannot see."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from kingbus_node.dbserver.init_connect import FENCED_SQL
+
+NOTICED_WITHIN = 6.0
+"""Seconds in which an undisturbed leader must notice that a server is gone."""
+_FENCES = ("SET GLOBAL offline_mode = 1", f"SET GLOBAL init_connect = {FENCED_SQL}")
+_ACCESS = tuple(f"SET GLOBAL {name} " for name in ("offline_mode", "init_connect", "read_only", "super_read_only"))
+
+
+class ViolationError(BaseException):
+    """It is no `Exception`, because the product's threads would catch and log that."""
+
+
+@dataclass
+class Lapse:
+    """A DBA has turned semi-sync off. Only a leader that has seen this can be blamed for a lost commit."""
+
+    boot: int
+    since: float
+    seen_in: list = field(default_factory=list)  # the terms
+
+
+class Checks:
+    def __init__(self, world):
+        self._world = world
+        self.is_armed = False  # the source has become protected for the first time
+        self._lapses = {}  # by server
+        self._shown = {}  # the transactions that clients have seen, each with the lapse in which that happened
+        self._accepts_loss = False
+        self._changed_in = {}  # the last term that has changed each server's access mode
+        self._may_fence = set()  # the sessions that have met their server in a state that justifies a fence
+        for server in world.servers:
+            server.on_shown = self._on_shown
+
+    def _require(self, condition, text):
+        if self.is_armed and not condition:
+            self.is_armed = False
+            raise ViolationError(text)
+
+    def begin_lapse(self, server):
+        return self._lapses.setdefault(server, Lapse(server.boot, self._world.scheduler.now))
+
+    def _on_shown(self, server, transactions):
+        for one in () if server.has_lost_disk else transactions:
+            if one not in self._shown:
+                lapse = self._shown[one] = self._lapses.get(server)
+                is_safe = one in self._world.raft.transactions or lapse is not None
+                self._require(is_safe, f"a client of {server.name} has seen {one}, which the log lacks")
+
+    def _blamed(self):
+        """Return the transactions that clients have seen, and that this leader must not lose."""
+        term, logged = self._world.raft.term, self._world.raft.transactions
+        return [one for one, lapse in self._shown.items() if one in logged or lapse is None or term in lapse.seen_in]
+
+    def on_metadata(self, old, new, former):
+        world, source = self._world, self._world.source
+        self._accepts_loss = self._accepts_loss or bool(new.promotion and new.promotion.accept_loss)
+        if source is not former:
+            lost = ", ".join(str(one) for one in self._blamed() if one not in source.binlog or one in source.skipped)
+            self._require(self._accepts_loss or not lost, f"the new source {source.name} lacks {lost}")
+            self._accepts_loss, source.skipped = False, []
+            for lapse in filter(None, self._shown.values()):
+                lapse.seen_in.clear()
+        for name in sorted(new.read_route.servers.keys() - old.read_route.servers.keys()):
+            server = next(one for one in world.servers if str(one.address) == name)
+            is_empty = server.has_lost_disk and server.is_up and new.read_route.servers[name].boot == server.boot
+            self._require(not is_empty, f"reads are routed to {server.name}, which is empty")
+
+    def on_request(self, session):
+        world, server = self._world, session.server
+        if server is world.source:
+            is_sound = world.raft.state.metadata.promotion is None
+        else:
+            is_sound = server.channel is not None and all(one in world.raft.transactions for one in server.binlog)
+        if not is_sound or server.is_drained or server.has_lost_disk:
+            self._may_fence.add(session)
+
+    def on_statement(self, session, statement):
+        if not statement.startswith(_ACCESS):
+            return
+        world, server = self._world, session.server
+        if world.leader.name == session.origin:
+            self._changed_in[server] = world.raft.term.term
+        else:
+            is_last = self._changed_in.get(server) != world.raft.term.term
+            self._require(is_last, f"the former leader {session.origin} changes {server.name} after its successor")
+        if statement in _FENCES:
+            self._require(session in self._may_fence, f"{server.name} is fenced, although nothing is wrong with it")
+
+    def after_step(self):
+        world = self._world
+        for server in world.servers:
+            if server.has_lost_disk or not server.is_up:
+                self._check_routes(server)
+            elif server in self._lapses:
+                self._follow_lapse(server, self._lapses[server])
+            elif not (server.is_read_only or server.has_semi_sync) and (server.clients or not server.is_fenced):
+                self._require(False, f"{server.name} can commit without the cluster")
+
+    def _follow_lapse(self, server, lapse):
+        world = self._world
+        if server.has_semi_sync or server.boot != lapse.boot:
+            del self._lapses[server]
+        elif world.raft.term not in lapse.seen_in and server is world.source:
+            seen = world.leader.controller.topology.observe()
+            has_seen = seen.status(server.address) is not None and seen.poll(server.address).at > lapse.since
+            if has_seen and seen.metadata.promotion is None:
+                lapse.seen_in.append(world.raft.term)
+
+    def _is_calm(self):
+        world = self._world
+        if world.scheduler.now < world.disturbed_at + NOTICED_WITHIN or world.scheduler.stall_rate:
+            return False
+        return not world.network.cuts and len(world.raft.quorum()) == len(world.nodes)
+
+    def _check_routes(self, server):
+        if self._is_calm():
+            readers = self._world.raft.state.metadata.read_route.servers
+            is_routed = server is self._world.route or str(server.address) in readers
+            self._require(not is_routed, f"applications are still routed to {server.name}, which is gone")
+
+    def check_status(self):
+        """Compare the leader's status with the truth, and return whether it says "protected"."""
+        world = self._world
+        if world.leader.term is None or world.leader.controller.view().protected.state != "protected":
+            return False
+        unlogged = ", ".join(str(one) for one in self._blamed() if one not in world.raft.transactions)
+        self._require(not unlogged, f"status says protected, but the log lacks {unlogged}")
+        if self._is_calm():
+            sound = [one for one in world.servers if one.is_up and not (one.has_lost_disk or one.is_drained)]
+            is_true = world.source in sound and any(one is not world.source and not one.skipped for one in sound)
+            self._require(is_true, "status says protected, but the source or its last candidate is gone")
+        return True

@@ -1,0 +1,173 @@
+"""The faults and commands from which a seed draws. Each runs in a thread of its own, and ends by itself."""
+
+from __future__ import annotations
+
+from kingbus_node.cluster.filtered_replicas import find_doubt
+
+from .dba import run_command
+from .node import Node
+from .world import configuration
+
+
+def _last(world):
+    world.scheduler.sleep(world.random.choice((0.3, 1, 2, 3, 8)) * world.random.uniform(0.5, 1.2))
+
+
+def _server(world):
+    return world.random.choice([world.source, *world.servers])
+
+
+def _node(world):
+    return world.random.choice([world.leader, world.leader, *world.nodes])
+
+
+def _restart(world, server):
+    _last(world)
+    server.start()
+    world.disturb(f"{server.name} starts")
+
+
+def crash_server(world, server=None):
+    if (server := server or _server(world)).is_up:
+        server.crash()
+        world.disturb(f"{server.name} crashes")
+        _restart(world, server)
+
+
+def lose_server(world):
+    """At most one server loses its data, so that there is always a way to go on."""
+    if not (server := _server(world)).is_up or any(one.has_lost_disk for one in world.servers):
+        return
+    server.crash()
+    server.replace_disk()
+    server.has_accounts = world.random.random() < 0.7
+    server.starts_fenced = server.dialect.is_mariadb and world.random.random() < 0.5  # its my.cnf may have survived
+    world.disturb(f"{server.name} crashes, and loses its disk")
+    if world.random.random() < 0.5:
+        _restart(world, server)
+
+
+def pause_server(world):
+    if (server := _server(world)).is_up and not server.is_paused:
+        server.is_paused = True
+        world.disturb(f"{server.name} hangs")
+        _last(world)
+        server.is_paused = False
+        world.disturb(f"{server.name} runs again")
+
+
+def crash_node(world):
+    if (node := _node(world)).is_running:
+        node.process.is_dead = True
+        node.set_term(None)
+        world.disturb(f"{node.name} crashes")
+        _last(world)
+        world.nodes[world.nodes.index(node)] = Node(world, node.name)
+        world.disturb(f"{node.name} starts")
+
+
+def pause_node(world):
+    if (node := _node(world)).is_running:
+        node.process.is_paused = True
+        world.disturb(f"{node.name} hangs")
+        _last(world)
+        world.scheduler.unpause(node.process)
+        world.disturb(f"{node.name} runs again")
+
+
+def transfer_leadership(world):
+    world.raft.transfer(world.leader, world.random.choice([node for node in world.nodes if node is not world.leader]))
+
+
+def cut_network(world):
+    """The application still reaches every server."""
+    nodes, servers = [node.name for node in world.nodes], [server.name for server in world.servers]
+    one, others = world.random.choice(
+        [
+            ([_server(world).name], nodes + servers),
+            ([_server(world).name], nodes),
+            ([_node(world).name], servers),
+            ([_node(world).name], nodes),
+            ([world.leader.name, world.source.name], nodes + servers),
+        ]
+    )
+    world.network.cuts.append(cut := (one, [name for name in others if name not in one]))
+    text = " and ".join(map("/".join, cut))
+    world.disturb(f"the network between {text} fails")
+    _last(world)
+    world.network.cuts.remove(cut)
+    world.disturb(f"the network between {text} works again")
+
+
+def turn_semi_sync_off(world):
+    """Then the source crashes, with commits that the cluster has had no time to read."""
+    source = world.source
+    if not source.is_up or source.is_paused or source.is_read_only or source.is_fenced or source.has_lost_disk:
+        return
+    lapse = world.checks.begin_lapse(source)
+    world.disturb(f"a DBA turns semi-sync off on {source.name}")
+    source.set_semi_sync(enabled=False)
+    world.scheduler.wait_until(lambda: lapse.seen_in, 2)
+    if world.random.random() < 0.7 and (client := source.log_in()):
+        source.write(client)
+        crash_server(world, source)
+
+
+def filter_replica(world):
+    """The filter stays until the log has a record of it. A briefer one can escape every poll."""
+    server = world.random.choice(world.servers)
+    if (channel := server.channel) is not None and world.raft.state.metadata.promotion is None:
+        channel.has_filter = True
+        world.disturb(f"a DBA sets a replication filter on {server.name}")
+        if not world.scheduler.wait_until(lambda: find_doubt(world.raft.state.metadata, server.identity.key), 3):
+            server.skipped = []
+        channel.has_filter = False
+        world.note(f"the filter on {server.name} is removed")
+
+
+def promote(world):
+    others = [f" {server.address}" for server in world.servers if server is not world.source]
+    run_command(world, f"source promote{world.random.choice(['', *others])}")
+
+
+def drain(world):
+    """A shutdown reports waiting commits as successful, so it shows whether the drain has left any client."""
+    server = _server(world)
+    error = run_command(world, f"source drain {server.address}")
+    if error or not (server.is_up and server.is_drained) or world.random.random() < 0.3:
+        run_command(world, f"source drain {server.address} --undo")
+        return
+    world.disturb(f"{server.name} shuts down")
+    server.shut_down()
+    _restart(world, server)
+
+
+def rejoin(world):
+    if not (server := world.random.choice(world.servers)).has_lost_disk:
+        run_command(world, f"source rejoin {server.address}{world.random.choice(['', ' --rewind'])}")
+
+
+def draw_configuration(random, servers):
+    mode = random.choice(("automatic", "automatic", "manual"))
+    return configuration(servers, mode, random.choice(("rewind", "rewind", "clean", "manual")))
+
+
+def reconfigure(world):
+    """Change the modes and remove the third server, and later add it again. The nodes reload one after another."""
+    for servers in (2, len(world.servers)):
+        world.config = draw_configuration(world.random, servers)
+        world.disturb(f"the configuration becomes: {describe(world.config)}")
+        for node in list(world.nodes):
+            world.scheduler.spawn(lambda node=node: node.live.replace(world.config), node.process)
+            world.scheduler.sleep(world.random.random() / 2)
+
+
+def describe(config):
+    return (
+        f"{len(config.source.servers)} servers, {config.source.failover.mode}, rejoin {config.source.failover.rejoin}"
+    )
+
+
+CAUSES = (crash_server, lose_server, cut_network, turn_semi_sync_off, filter_replica, promote, promote, drain)
+"""These make the leader act."""
+FAULTS = (*CAUSES, pause_server, crash_node, pause_node, transfer_leadership, transfer_leadership, rejoin, reconfigure)

@@ -1,0 +1,172 @@
+"""The connections from the nodes to the servers, on which a statement can arrive late or lose its answer."""
+
+from __future__ import annotations
+
+import errno
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+
+from unit.failover.observations import ENFORCED, MYSQL
+
+from kingbus_node.dbserver.errors import Disconnected, LoginRefused, QueryError, Unanswered
+from kingbus_node.dbserver.executor import RealExecutor
+from kingbus_node.dbserver.facts.access import Access
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT
+from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
+from kingbus_node.dbserver.managed.mariadb import MariadbServer
+from kingbus_node.dbserver.managed.mysql import MysqlServer
+from kingbus_node.dbserver.managed.upstream import upstream_of
+
+from . import sql
+from .scheduler import Event
+
+_ROUND_TRIP = 0.004
+
+
+class Network:
+    def __init__(self, scheduler, servers, note):
+        self.scheduler, self.servers, self.note = scheduler, {server.address: server for server in servers}, note
+        self.cuts = []  # each is a pair of groups of names, between which no packet passes
+        self.trouble_rate = 0.0  # the chance that a change arrives late or loses its answer
+        self.on_request = lambda _session: None
+        self.on_statement = lambda _session, _statement: None
+
+    def is_open(self, one, other):
+        return not any((one in a and other in b) or (one in b and other in a) for a, b in self.cuts)
+
+    def is_heard(self, origin, server):
+        return not server.is_paused and self.is_open(origin, server.name)
+
+    def connect_admin(self, origin, endpoint):
+        def log_in():
+            return Session(self, origin, self.servers[endpoint]), ClusterIdentity()
+
+        session, identity = log_in()
+        return (_Mariadb if session.dialect.is_mariadb else _Mysql)(session, identity, reconnect=log_in)
+
+
+class Session(RealExecutor):
+    """A login of Kingbus. `is_standby`: it was made before anything could block logins."""
+
+    def __init__(self, network, origin, server, timeout=RESPONSE_TIMEOUT, *, is_standby=False):
+        self.network, self.origin, self.server, self.dialect = network, origin, server, server.dialect
+        self._scheduler, self._timeout, self._is_closed = network.scheduler, timeout, False
+        if not self._scheduler.wait_until(lambda: network.is_open(origin, server.name), timeout):
+            raise Disconnected("timed out") from TimeoutError()
+        if not server.is_up:
+            self._scheduler.sleep(_ROUND_TRIP)
+            raise Disconnected("connection refused") from ConnectionRefusedError(errno.ECONNREFUSED, "refused")
+        self._boot = server.boot
+        if not self.ask(lambda: server.has_accounts, needs_accounts=not is_standby):
+            raise LoginRefused("access denied", code=1045)
+
+    @property
+    def is_lost(self):
+        return not self.server.is_up or self.server.boot != self._boot
+
+    def close(self):
+        self._is_closed = True
+
+    def _is_served(self, needs_accounts):
+        is_blocked = needs_accounts and self.server.blocks_logins and not self.is_lost
+        return self.network.is_heard(self.origin, self.server) and not is_blocked
+
+    def ask(self, read, *, needs_accounts=False):
+        if self._is_closed:
+            raise Disconnected("the connection is closed")
+        self.network.on_request(self)
+        if not self._scheduler.wait_until(partial(self._is_served, needs_accounts), self._timeout):
+            self.close()
+            raise Unanswered("no answer")
+        answer = None if self.is_lost else read()
+        if self.is_lost:
+            raise Disconnected("lost the connection")
+        self._scheduler.sleep(self._scheduler.random.random() * _ROUND_TRIP)
+        return answer
+
+    def query(self, text):
+        return self.ask(partial(sql.execute, self.server, text), needs_accounts=text.startswith("SHOW GLOBAL"))
+
+    table = query
+
+    def run(self, *statements):
+        """The server runs a batch whenever it arrives, even if its sender has given up or died."""
+        if self._is_closed:
+            raise Disconnected("the connection is closed")
+        scheduler, random, answered, errors = self._scheduler, self._scheduler.random, Event(self._scheduler), []
+        trouble = random.choice(("late", "late", "lost")) if random.random() < self.network.trouble_rate else None
+
+        def deliver():
+            scheduler.sleep(random.random() * (4 if trouble == "late" else _ROUND_TRIP))
+            scheduler.wait_until(partial(self._is_served, needs_accounts=False), 3600)
+            try:
+                for statement in () if self.is_lost else statements:
+                    self.network.on_statement(self, statement)
+                    sql.execute(self.server, statement)
+            except QueryError as error:
+                errors.append(error)
+            answered.set()
+
+        if trouble:
+            what = "is delayed" if trouble == "late" else "loses its answer"
+            self.network.note(f"a statement to {self.server.name} {what}: {statements[-1][:50]}")
+        scheduler.spawn(deliver, scheduler.outside)
+        self.network.on_request(self)
+        if not answered.wait(self._timeout) or trouble == "lost" or self.is_lost:
+            self.close()
+            raise Disconnected("lost the connection")
+        if errors:
+            raise errors[0]
+
+
+def _upstream(server):
+    channels = read_channels(SimpleNamespace(dialect=server.dialect, table=partial(sql.execute, server)))
+    return upstream_of(channels, {}, has_list=False) if channels else None
+
+
+def _poll(server):
+    is_on, hides_start = server.has_semi_sync, server.dialect.is_mariadb and server.mode_changed
+    counts = {"waiting": len(server.waiting), "unacknowledged": server.unacknowledged}
+    return replace(
+        MYSQL,
+        dialect=server.dialect,
+        identity=server.identity,
+        access=Access(server.is_fenced, server.is_read_only),
+        semi_sync=replace(ENFORCED, is_enabled=is_on, is_active=is_on, **counts),
+        gtids=server.gtids(),
+        upstream=_upstream(server),
+        mode_changed=server.mode_changed,
+        starts_fenced=None if hides_start else server.starts_fenced,
+        boot=server.boot,
+        uptime=max(0, int(server.scheduler.unix_time) - server.boot),
+        scheduler_on=False,
+        is_drained=server.is_drained,
+        unfinished=server.is_unfinished,
+    )
+
+
+class _Modelled:
+    """The methods of `ManagedServer` that read the model directly. A real poll takes over twenty queries."""
+
+    def poll(self, **_):
+        return self.queries.ask(partial(_poll, self.queries.server), needs_accounts=True)
+
+    def upstream(self):
+        return self.queries.ask(partial(_upstream, self.queries.server))
+
+    def binlog_filters(self):
+        return ()
+
+
+class _Mariadb(_Modelled, MariadbServer):
+    pass
+
+
+class _Mysql(_Modelled, MysqlServer):
+    def reaches(self, endpoint):
+        network, origin = self.queries.network, self.queries.server.name
+        other = network.servers[endpoint]
+        is_heard = partial(network.scheduler.wait_until, lambda: network.is_heard(origin, other), RESPONSE_TIMEOUT)
+        return self.queries.ask(lambda: is_heard() and other.is_up)

@@ -1,0 +1,128 @@
+"""A model of the source reader: it copies the named source's binlog to the log, and acknowledges what is committed."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from types import SimpleNamespace
+
+from kingbus_node.cluster.metadata import MetadataWriter
+from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError
+from kingbus_node.ingest.switch import SourceSwitcher
+from kingbus_node.raft.errors import NotLeaderError
+from kingbus_node.source.reader import HEARTBEAT
+from kingbus_node.source.settings import first_endpoint
+from kingbus_node.source.status import SourceState, SourceStatus
+from kingbus_node.store.entry import Entry, Kind, Meta
+from kingbus_node.store.metadata import Metadata, StoredSource
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+
+from .network import Session
+
+_RETRY = 0.3
+
+
+def stored_source(server, state):
+    identity, inherited = server.identity, str(state.executed) if server.dialect.is_mariadb else ""
+    return Metadata.source.to(
+        StoredSource(identity=identity.key, server_id=identity.server_id, since_file=1, inherited=inherited)
+    )
+
+
+def lacks_log(world, server):
+    return bool(world.raft.transactions.keys() - server.binlog)
+
+
+class Switcher(SourceSwitcher):
+    def _check_source(self, changes, **_):
+        node, endpoint = self._cluster, Address.parse(changes["endpoints"][0])
+        session = Session(node.world.network, node.name, node.world.network.servers[endpoint])
+        if session.ask(lambda: lacks_log(node.world, session.server)):
+            raise CommandRejected(f"{endpoint} lacks transactions that the log holds")
+        return SimpleNamespace(endpoint=endpoint, missing="")
+
+
+class Reader:
+    """Stands for `IngestManager`. Every node is taken to have a standby session at the source."""
+
+    def __init__(self, node):
+        self._node, self._world, self._scheduler = node, node.world, node.world.scheduler
+        self.metadata = MetadataWriter(node)
+        self.standby = SimpleNamespace(is_answered=lambda: self._world.network.is_heard(node.name, self._source()))
+        self._run, self._transactions = None, 0
+        self.stop()
+
+    def _source(self):
+        return self._world.network.servers[first_endpoint(self._node.live.current, self._node.state.metadata)]
+
+    def _report(self, state, server, **fields):
+        self._status = SourceStatus(state, server.address, transactions=self._transactions, **fields)
+
+    def status(self):
+        self._scheduler.preempt()  # `Topology.observe` calls this between its other reads
+        return self._status
+
+    def stop(self):
+        self._run = None
+        self._report(SourceState.STOPPED, self._source())
+
+    def pause(self, term, timeout):
+        if not term.ended:
+            self.stop()
+        term.barrier(self._scheduler.now + timeout)
+        return True
+
+    def resume(self):
+        if (term := self._node.term) is not None:
+            run = self._run = object()
+            self._report(SourceState.CONNECTING, self._source())
+            self._scheduler.spawn(lambda: self._read(term, run), self._node.process)
+
+    def switch_source(self, switch, term, _timeout):
+        server = self._world.network.servers[switch.endpoint]
+        try:
+            self._connect(server)
+        except ServerError as error:
+            return str(error)
+        changes = Metadata.settings.to(switch.settings) | stored_source(server, self._node.state)
+        term.wait_committed(term.propose([Entry(Kind.STATE, meta=Meta(json=changes))]), math.inf)
+        self.resume()
+        return None
+
+    def _connect(self, server):
+        session = Session(self._world.network, self._node.name, server, is_standby=True)
+        if lacks_log(self._world, server):
+            raise Refused("it lacks transactions that the log holds")
+        return session
+
+    def _read(self, term, run):
+        with suppress(NotLeaderError):
+            while self._run is run:
+                term.barrier(math.inf)
+                server = self._source()
+                try:
+                    self._dump(term, run, self._connect(server))
+                except ServerError as error:
+                    if self._run is run:
+                        state = SourceState.REFUSED if isinstance(error, Refused) else SourceState.CONNECTING
+                        self._report(state, server, error=str(error))
+                    self._scheduler.sleep(_RETRY)
+
+    def _dump(self, term, run, session):
+        server, logged, heard_at = session.server, self._world.raft.transactions, self._scheduler.now
+        semi_sync = server.has_semi_sync
+        while self._run is run:
+            if is_heard := self._world.network.is_heard(self._node.name, server):
+                heard_at, semi_sync = self._scheduler.now, semi_sync or bool(server.waiting)
+            silence = self._scheduler.now - heard_at
+            if (is_heard and session.is_lost) or silence > 3 * HEARTBEAT:
+                raise Disconnected("lost the connection")
+            self._report(SourceState.CONNECTED, server, semi_sync=semi_sync, is_silent=silence > 1.5 * HEARTBEAT)
+            if is_heard:
+                server.acknowledge(logged)
+                if new := [one for one in server.binlog if one not in logged]:
+                    term.wait_committed(term.propose(new), math.inf)
+                    self._transactions += len(new)
+                    continue
+            server.written.wait(_RETRY)

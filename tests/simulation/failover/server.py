@@ -1,0 +1,178 @@
+"""A model of a MySQL or MariaDB server. tests/integration/failover/test_server_model.py compares it with real ones."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import count
+
+from kingbus_node.binlog.executed import executed_from_json
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.util.addresses import Address
+
+from .scheduler import Condition
+
+DIALECTS = {"mysql": Dialect.of("8.4.2"), "mariadb": Dialect.of("10.11.11-MariaDB")}
+parse_gtids = lru_cache(4096)(executed_from_json)
+
+
+@dataclass(eq=False, slots=True)
+class Transaction:
+    """Two transactions can have one GTID, after a rewind or the loss of a disk."""
+
+    writer: ServerIdentity
+    number: int
+    changes_account: bool = False
+
+    def __str__(self):
+        return f"db{self.writer.server_id}:{self.number}"
+
+
+def gtids_of(dialect, transactions):
+    """Return gtid_executed or gtid_binlog_state for a history."""
+    last = sorted({one.writer.name: one.number for one in transactions}.items(), key=lambda item: item[1])
+    form = "0-{}-{}" if dialect.is_mariadb else "{}:1-{}"
+    return parse_gtids(dialect.flavor, ",".join(form.format(*item) for item in last))
+
+
+@dataclass(eq=False, slots=True)
+class Client:
+    """An application's session."""
+
+    id: int
+    commit: Transaction | None = None  # which it waits for
+    has_succeeded: bool = False  # its last commit
+
+
+@dataclass(slots=True)
+class Channel:
+    node: str
+    is_receiving: bool = True
+    is_applying: bool = True
+    is_connected: bool = False
+    knows_source: bool = False
+    has_failed: bool = False  # its last attempt to connect
+    has_filter: bool = False
+
+
+class Server:
+    def __init__(self, scheduler, dialect, number):
+        self.scheduler, self.dialect = scheduler, dialect
+        self.name = f"db{number}"
+        self.address = Address(self.name, 3306)
+        self.written = Condition(scheduler)
+        self.on_shown = lambda _server, _transactions: None  # called with what a client has seen
+        self._number, self._ids = number, count(1)
+        self.boot = 0
+        self.replace_disk()
+        self.has_lost_disk = False
+        self.start()
+
+    def replace_disk(self):
+        uuid = "" if self.dialect.is_mariadb else f"{self._number:08}-0000-0000-0000-{next(self._ids):012}"
+        self.identity, self.has_lost_disk = ServerIdentity(self._number, uuid), True
+        self.committed, self.waiting = [], []  # together they are its binlog
+        self.skipped = []  # it has their GTIDs, but not their rows
+        self.applied = ""  # gtid_slave_pos
+        self.channel, self.starts_fenced, self.has_accounts, self.is_unfinished = None, False, True, False
+
+    def start(self):
+        """Crash recovery commits everything that is in the binlog."""
+        self.committed, self.waiting, self.clients = self.binlog, [], []
+        self.is_up, self.is_paused, self.boot = True, False, max(self.boot + 1, int(self.scheduler.unix_time))
+        self.is_fenced = self.is_read_only = self.starts_fenced
+        self.mode_changed = self.is_drained = self.has_semi_sync = False
+        self.unacknowledged = 0
+        if self.channel is not None:
+            self.channel = Channel(self.channel.node)
+
+    def crash(self):
+        self.is_up, self.is_paused, self.clients = False, False, []
+        self.written.notify_all()
+
+    def shut_down(self):
+        self.set_semi_sync(enabled=False)
+        self.crash()
+
+    @property
+    def binlog(self):
+        return self.committed + self.waiting
+
+    @property
+    def blocks_logins(self):
+        """An account statement keeps the lock on the accounts while it waits for its acknowledgement."""
+        return any(one.changes_account for one in self.waiting)
+
+    def gtids(self):
+        logged = gtids_of(self.dialect, self.binlog)
+        if self.dialect.is_mariadb:
+            return ServerGtids(logged, applied=parse_gtids(self.dialect.flavor, self.applied))
+        executed = gtids_of(self.dialect, self.committed) if self.waiting else logged
+        return ServerGtids(executed, logged - executed if self.waiting else GtidSet())
+
+    # Applications
+
+    def log_in(self):
+        if not self.is_up or self.is_paused or self.is_fenced or self.blocks_logins:
+            return None
+        self.clients.append(client := Client(next(self._ids)))
+        self.on_shown(self, self.committed)
+        return client
+
+    def write(self, client, *, changes_account=False):
+        """Begin a commit, and return False if the server refuses it."""
+        client.has_succeeded = False
+        if self.is_read_only or client not in self.clients:
+            return False
+        numbers = (one.number for one in self.binlog if one.writer.uuid == self.identity.uuid)
+        client.commit = Transaction(self.identity, max(numbers, default=0) + 1, changes_account)
+        self.waiting.append(client.commit)
+        self.written.notify_all()
+        if not self.has_semi_sync:
+            self._finish(len(self.waiting))
+        return True
+
+    def _finish(self, number):
+        finished, self.waiting = self.waiting[:number], self.waiting[number:]
+        self.committed += finished
+        if self.clients:
+            self.on_shown(self, finished)
+        for client in self.clients:
+            if client.commit in finished:
+                client.commit, client.has_succeeded = None, True
+
+    # Replication
+
+    def acknowledge(self, logged):
+        self._finish(sum(one in logged for one in self.waiting))
+
+    def apply(self, transaction):
+        """With semi-sync on, the applier's commits wait too."""
+        if self.channel.has_filter or transaction.writer.server_id == self.identity.server_id:
+            self.skipped.append(transaction)
+        self.applied = f"0-{transaction.writer.server_id}-{transaction.number}"
+        (self.waiting if self.has_semi_sync else self.committed).append(transaction)
+
+    # Administrators
+
+    def set_semi_sync(self, *, enabled):
+        self.has_semi_sync = enabled
+        if not enabled:
+            self.unacknowledged += len(self.waiting)
+            self._finish(len(self.waiting))
+
+    def set_fenced(self, *, fenced):
+        """offline_mode disconnects the clients, while init_connect only refuses new ones."""
+        self.is_fenced, self.mode_changed = fenced, True
+        if fenced and not self.dialect.is_mariadb:
+            self.clients = []
+
+    def kill(self, number):
+        """On MySQL, the commit goes on waiting. On MariaDB it ends, and so do the others of its group commit."""
+        for client in [one for one in self.clients if one.id == number]:
+            self.clients.remove(client)
+            if self.dialect.is_mariadb and self.waiting and client.commit is self.waiting[0]:
+                self._finish(len(self.waiting))
