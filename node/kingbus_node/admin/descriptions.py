@@ -363,8 +363,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "commit_stall_seconds": "How long commits have waited for `commits_wait_for`; otherwise 0, or null if unknown.",
         "warnings": "Settings with which the source does not log full rows, which CDC tools need, and those that a "
         "Galera cluster lacks for equal GTIDs on all members.",
-        "cause": "A code for `error`: `no_space` on the nodes, or `transactions_missing` or `sessions_blocked` on the "
-        "source; or null.",
+        "cause": "A code for `error`: `no_space` on the nodes, or `transactions_missing`, `other_history` or "
+        "`sessions_blocked` on the source; or null.",
         "standby_session": "This node has an idle session on the source to take over with; null if it needs none.",
         "doubt": "Why the source's transactions may not arrive although the cluster is connected; or null.",
         "other_acknowledgers": "If not 0, Kingbus does not acknowledge commits, because it has seen this many other "

@@ -24,6 +24,7 @@ class Cause(StrEnum):
 
     NO_SPACE = "no_space"  # on the leader, or on too many followers
     TRANSACTIONS_MISSING = "transactions_missing"  # the source has lost or purged them; the message gives no remedy
+    OTHER_HISTORY = "other_history"  # the source's binlog differs from the log, although it may have the same GTIDs
     SESSIONS_BLOCKED = "sessions_blocked"  # a semi-sync source accepts connections, but does not answer them
 
 

@@ -176,7 +176,8 @@ class FailoverController:
         target = Address.parse(promotion.to)
         if to is not None and self.topology.resolve(to) != target:
             return None
-        return None if seen.poll(target).failed else promotion
+        is_lost = seen.poll(target).failed or (target == seen.source and seen.why_not_source())
+        return None if is_lost else promotion
 
     def _find_finished(self, seen: Observation, to: str | None) -> PromotionResult | None:
         """Return the last promotion's result if this command repeats it, and its target is still a working source."""

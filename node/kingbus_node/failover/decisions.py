@@ -152,6 +152,7 @@ def protected_servers(seen: Observation, status: PolledServer, *, has_lapsed: bo
     was_protected = seen.is_protected and not has_lapsed
     is_safe = (
         ((was_protected and status.is_unopened) or not status.risks)
+        and not seen.was_last_seen_at_risk
         and not why_starts_unfenced(source, status, seen.state)
         and (was_protected or (seen.is_acknowledging(source) and not seen.errant_gtids(status)))
     )

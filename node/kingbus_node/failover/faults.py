@@ -59,7 +59,7 @@ def _unreachable(seen: Observation) -> Fault | None:
     poll = seen.poll(source)
     if seen.reader.is_receiving or not (poll.is_overdue or seen.why_not_source()):
         return None
-    if outage is not None and outage.is_replaced:
+    if outage is not None and (outage.is_replaced or (seen.has_other_history and seen.why_not_source())):
         text = seen.why_not_source() or f"the server at {source} refuses the login, and may be another one"
         return Fault(Kind.REPLACED, text, limits.after - max(poll.age, outage.seconds))
     if outage is not None and outage.may_be_running:

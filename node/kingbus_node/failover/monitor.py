@@ -23,8 +23,10 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.max_connections import ConnectionLimit
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import poller_must_reconnect
 from kingbus_node.store.log import Log
+from kingbus_node.store.state import LogState
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 
@@ -59,6 +61,7 @@ class LastPoll:
     failures: int = 0  # the polls that have failed since this one
     ip: str | None = None  # at which the server answered
     earlier_xa: frozenset[str] | None = None  # the `PolledServer.prepared_xa` of an earlier poll
+    was_at_risk: bool = False  # in this poll, or in an earlier one since which the log has not ended its protection
 
     @property
     def current(self) -> PolledServer | None:
@@ -185,7 +188,8 @@ class _Poller:
                 if started >= check_at:
                     problem, valid_for = _check_account(server, self._endpoint, self._settings)
                     check_at = started + valid_for
-                log_gtids = self._log.state.executed
+                state = self._log.state
+                log_gtids = state.executed
                 self._lag.sample(started, log_gtids)
                 status = self._poll(server, started)
                 if filters is None:
@@ -211,6 +215,7 @@ class _Poller:
                         lag=self._lag.measure(partial(_lacks, status)),
                         ip=self._ip,
                         earlier_xa=None if last is None else last.prepared_xa,
+                        was_at_risk=self._was_at_risk(state, status),
                     )
             except ServerError as error:
                 self._fail(error)
@@ -227,6 +232,15 @@ class _Poller:
         if server is not None:
             server.close()
         self._interrupter.close()
+
+    def _was_at_risk(self, before: LogState, status: PolledServer) -> bool:
+        """Keep a risk of the source until the log has it: the controller may be busy, and a restart would hide it."""
+        if self.last_poll.was_at_risk and str(self._endpoint) in self._log.state.metadata.protected:
+            return True
+        if status.identity.key != source_identity(before) or (status.access.is_fenced and status.access.is_read_only):
+            return False
+        has_history = before.metadata.settings.accept_missing or not lost_gtids(status.gtids, before.executed)
+        return bool(status.risks and has_history)
 
     def _poll(self, server: ManagedServer, now: float) -> PolledServer:
         """Poll the server. A brief poll reads only its GTIDs, once it has checked that little else has changed."""

@@ -15,6 +15,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filtered
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.comparison.compare import compare
+from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.managed.requirements import describe_leftover_channel
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
@@ -95,12 +96,8 @@ class Observation:
 
     @property
     def was_last_seen_at_risk(self) -> bool:
-        """Whether the source's last answer, before it fell silent, showed a risk. The log may not have that yet."""
-        poll = self.poll(self.source)
-        if poll.status is None or poll.current is not None or poll.outdated or self.metadata.promotion is not None:
-            return False
-        then = self.with_poll(self.source, replace(poll, error=None, age=0.0))
-        return bool(poll.status.risks) and not poll.status.is_unopened and not then.why_not_source()
+        """Whether a poll has shown that clients can see unacknowledged commits. The log may not say so yet."""
+        return self.poll(self.source).was_at_risk
 
     def is_acknowledging(self, source: Address) -> bool:
         reader = self.reader
@@ -121,7 +118,12 @@ class Observation:
             return f"{self.source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
         if (identity := source_identity(self.state)) not in (None, status.identity.key):
             return f"the server at {self.source} is {status.identity.key}, but the source is {identity}"
-        return ""
+        return f"the binlog of {self.source} does not continue the cluster's log" if self.has_other_history else ""
+
+    @property
+    def has_other_history(self) -> bool:
+        """Whether the reader refuses the source's binlog. A MariaDB that has lost its disk repeats its old GTIDs."""
+        return self.reader.cause is Cause.OTHER_HISTORY and self.reader.endpoint == self.source
 
     def why_not_opened(self) -> str:
         """Return why Kingbus does not make the source writable once it is fenced, as after a restart, or ''."""

@@ -22,7 +22,7 @@ from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_marked, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
-from kingbus_node.failover.state import event_metadata
+from kingbus_node.failover.state import closing_route, event_metadata
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology, with_drained, with_known_source, with_protected
 from kingbus_node.ingest.manager import IngestManager
@@ -98,13 +98,22 @@ class PromotionRunner:
                     self._replace_source(leader_term, request, target, progress)
                 self.make_writable(leader_term, target, progress, request)
         except CommandRejected as error:
-            if self._topology.source() == target:
+            if self._topology.source() == target and not self._blocks_rejoin():
                 raise  # it is already the source, so making it writable will be retried
             logger.error("promotion failed, %s remains the source: %s", self._topology.source(), error)
             self._topology.record(leader_term, {}, finished=request)
             progress.error = error
         else:
             self._rejoin_old_source(leader_term, target, progress)
+
+    def _blocks_rejoin(self) -> bool:
+        """Return whether the new source has failed too, and no server can replace it without a rejoin. That must wait
+        for the end of the promotion. If the new source returns, `Metadata.next_sources` gets it made writable.
+        """
+        seen = self._topology.observe()
+        if (fault := source_fault(seen)) is None or fault.left > 0 or seen.promotable():
+            return False
+        return any((status := seen.status(at)) and seen.is_detached(status) for at in seen.polls if at != seen.source)
 
     def _replace_source(self, leader_term: LeaderTerm, request: Promotion, target: Address, progress: Progress) -> None:
         """Run the steps up to recording `target` as the source in the cluster metadata."""
@@ -205,6 +214,8 @@ class PromotionRunner:
         while not server.await_applied(log_gtids, 1):
             self._check_current(leader_term, request)
             status = server.poll()
+            if status.upstream is None and not status.gtids.lacks(log_gtids):
+                return  # a former source. MariaDB's wait does not count the transactions that it wrote itself
             is_urgent = timeout is None and not self._has_recovered(failed)  # no server can take writes
             waiting = applier.check(status, self._topology.deadline(), may_kill=is_urgent) or status.stopping
             progress.wait_for(target, waiting)
@@ -273,8 +284,10 @@ class PromotionRunner:
                 blockers = _await_long_writes(old, _DRAINED_WRITES_TIMEOUT if status.is_drained else LOCK_WAIT_TIMEOUT)
             if blockers and not status.is_drained:
                 raise CommandRejected(blocked_message(source, blockers))
-            closing = Metadata.writable.to(Writable(str(source), closing=True))
-            self._topology.record(leader_term, closing | event_metadata(status))
+            config = self._topology.config
+            self._topology.record(leader_term, lambda old: closing_route(config, old, source) | event_metadata(status))
+        elif not status.mode_changed:  # it has just restarted. The changes below must not pass for an administrator's
+            self._topology.record(leader_term, Metadata.writable.to(False))
         progress.read_only_at = runtime.monotonic()
         try:
             with progress.step(Stage.READ_ONLY, request.to):
@@ -361,7 +374,9 @@ class PromotionRunner:
     ) -> None:
         """Make `target`, which the metadata names as the source, writable once the cluster acknowledges its commits."""
         with self._topology.connect_for_changes(target) as server:
-            status = server.poll()
+            seen, status = self._topology.observe_again(leader_term, target, server)
+            if text := seen.why_not_source():  # it has lost its disk since it was named
+                raise CommandRejected(f"{text}. To replace it, run `kingbus source promote`")
             with progress.step(Stage.RESET, target):
                 if status.upstream is not None:
                     server.reset_replication(self._topology.deadline())
@@ -417,6 +432,8 @@ class PromotionRunner:
             if (is_async or status.error is not None) and not reconnected:
                 self._ingest.resume()  # the reader connected before semi-sync was enabled, or is waiting to retry
                 reconnected = True
+            if seen.why_not_source():
+                break
             if seen.poll(target).failed:
                 server.poll()  # raises if it has crashed again: waiting on would hold up a failover
         status = self._topology.observe().reader

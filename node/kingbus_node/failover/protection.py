@@ -192,7 +192,7 @@ def _replication_problems(endpoint: Address, status: PolledServer, state: LogSta
     upstream = status.upstream
     if upstream is None:
         command = "source rejoin" if status.gtids.executed or status.gtids.applied else "candidates add"
-        yield f"does not replicate from this cluster: make it a replica with `kingbus {command}`"
+        yield f"does not replicate from this cluster: make it a replica with {suggest(command, endpoint)}"
         return
     if not is_this_cluster(upstream, state, server_id):
         yield f"replicates from {upstream.host}:{upstream.port}, which is not this cluster"

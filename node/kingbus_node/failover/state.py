@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.source import settings
-from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.store.metadata import Changes, Metadata, Writable
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
@@ -39,6 +39,11 @@ def is_primary(config: Config, metadata: Metadata, server: str) -> bool:
     writable = metadata.writable
     is_writable = writable is None or (writable is not False and writable.server == server)
     return is_writable and not metadata.awaits_source and server == str(settings.first_endpoint(config, metadata))
+
+
+def closing_route(config: Config, metadata: Metadata, source: Address) -> Changes:
+    """Return the change with which a switchover begins to stop writes. A route that was withdrawn stays so."""
+    return Metadata.writable.to(is_primary(config, metadata, str(source)) and Writable(str(source), closing=True))
 
 
 def read_fallback(config: Config, metadata: Metadata) -> Address | None:

@@ -24,6 +24,7 @@ from kingbus_node.failover.nodes import node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
 from kingbus_node.failover.outage import Outage
 from kingbus_node.failover.restarts import boot_changes
+from kingbus_node.failover.state import is_primary
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError
@@ -327,11 +328,19 @@ class Topology:
 
     def withdraw_route(self, leader_term: LeaderTerm, source: Address) -> None:
         """Route no applications to the source's address until a later poll has identified the source there."""
-        routed, away = Writable(str(source)), Metadata.writable.to(Writable("", away=str(source)))
-        if self.metadata.writable in (None, routed):
+
+        def change(old: Metadata) -> Changes:
+            if not is_primary(self.config, old, str(source)):
+                return {}
+            # After False, Kingbus makes the source writable again even if the switchover has changed its access mode.
+            return Metadata.writable.to(
+                False if old.writable and old.writable.closing else Writable("", away=str(source))
+            )
+
+        if change(self.metadata):
             logger.warning("the source is not at %s: no applications are routed there until it is back", source)
             self._outdate(source)
-            self.record(leader_term, lambda old: away if old.writable in (None, routed) else {})
+            self.record(leader_term, change)
 
     def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: PolledServer) -> None:
         """Record whether a server starts fenced. Call it before changing the access mode, which hides it on MariaDB."""

@@ -220,7 +220,8 @@ class SourceReader:
             advice += login_advice(error, endpoint, has_logged_in=has_logged_in, has_failover=has_failover)
             dumps = ExtraDumps(endpoint, self._settings, self._context.interrupter)
             lacked = self._missing.find(error, self.tracker.info, dumps)
-            self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, error.cause, lacked)
+            cause = error.cause or (Cause.OTHER_HISTORY if isinstance(error, Diverged) else None)
+            self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, cause, lacked)
         except (ServerError, CorruptLogError) as error:  # another node may have an intact copy of the log
             self._corrupt = isinstance(error, StreamError)
             if self._is_reconnecting and isinstance(error, Disconnected):

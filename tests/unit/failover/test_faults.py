@@ -133,19 +133,10 @@ def test_restarted_source_stays_protected_while_it_is_fenced(was_opened, protect
     assert protected_servers(watched(status), status, has_lapsed=False) == protected
 
 
-@pytest.mark.parametrize("risk", [{"other_readers": ("has other readers",)}, {"semi_sync": NO_SEMI_SYNC}])
-def test_source_that_dies_right_after_a_poll_that_showed_a_risk_is_unprotected(risk):
-    last = LastPoll(source_status(**risk), "lost")
+@pytest.mark.parametrize("outdated", [False, True])
+def test_source_that_dies_right_after_a_poll_that_showed_a_risk_is_unprotected(outdated):
+    last = LastPoll(source_status(semi_sync=NO_SEMI_SYNC), "lost", outdated=outdated, was_at_risk=True)
     assert "may be lost" in watched(last).possible_loss()
-    assert watched(replace(last, outdated=True)).is_protected  # Kingbus has corrected it since
-
-
-def test_last_poll_of_an_unopened_or_another_server_does_not_end_protection():
-    unopened = source_status(access=FENCED, semi_sync=NO_SEMI_SYNC, mode_changed=False)
-    assert watched(LastPoll(unopened, "lost")).is_protected
-    emptied = LastPoll(source_status(1, semi_sync=NO_SEMI_SYNC), log_gtids=source_status().gtids.executed)
-    assert watched(emptied).why_not_source()
-    assert watched(replace(emptied, error="lost")).is_protected
 
 
 def test_change_of_a_ready_candidate_does_not_interrupt_the_reported_protection():

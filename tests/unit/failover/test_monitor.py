@@ -8,11 +8,21 @@ from types import SimpleNamespace
 
 import pytest
 from unit.failover.leader import ScriptedServer
-from unit.failover.observations import DB2, MYSQL, gtids, observation, source_status
+from unit.failover.observations import (
+    DB2,
+    FENCED,
+    MYSQL,
+    NO_SEMI_SYNC,
+    gtids,
+    observation,
+    replica_status,
+    source_status,
+)
 
 from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.failover import monitor
+from kingbus_node.store.metadata import Metadata
 
 
 class CountingServer(ScriptedServer):
@@ -79,3 +89,27 @@ def test_poll_that_cannot_be_compared_with_the_log_is_dropped_and_is_no_failure(
         wait_until(lambda: server.polls > 3, 60, "some polls")
         found = servers.polls[DB2]
     assert (found.status, found.failed) == (None, False)
+
+
+@pytest.mark.parametrize(
+    ("status", "is_risk"),
+    [
+        (source_status(other_readers=("has other readers",)), True),
+        (source_status(semi_sync=NO_SEMI_SYNC), True),
+        (source_status(semi_sync=NO_SEMI_SYNC, access=FENCED), False),
+        (source_status(1, semi_sync=NO_SEMI_SYNC), False),
+        (replica_status(), False),
+    ],
+    ids=["other readers", "no semi-sync", "restarted", "emptied", "another server"],
+)
+def test_risk_of_the_source_is_kept_until_the_log_has_ended_its_protection(monkeypatch, status, is_risk):
+    state, server = observation(metadata=Metadata.protected.to([str(DB2)])).state, CountingServer()
+    monkeypatch.setattr(monitor, "source_identity", lambda _: source_status().identity.key)
+    server.status = status
+    with start_polling(monkeypatch, server, state) as servers:
+        wait_until(lambda: servers.polls[DB2].status, 60, "a poll")
+        server.status = source_status()
+        wait_until(lambda: servers.polls[DB2].status is server.status, 60, "a poll without a risk")
+        assert servers.polls[DB2].was_at_risk is is_risk
+        state.metadata |= Metadata.protected.to([])
+        wait_until(lambda: not servers.polls[DB2].was_at_risk, 60, "the poller to forget the risk")
