@@ -7,7 +7,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 from kingbus_node.cluster.metadata import MetadataWriter
-from kingbus_node.dbserver.errors import Disconnected, Refused, ServerError
+from kingbus_node.dbserver.errors import Cause, Disconnected, Refused, ServerError
 from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.source.reader import HEARTBEAT
@@ -93,7 +93,9 @@ class Reader:
     def _connect(self, server):
         session = Session(self._world.network, self._node.name, server, is_standby=True)
         if lacks_log(self._world, server):
-            raise Refused("it lacks transactions that the log holds")
+            if server.gtids().lacks(self._world.raft.state.executed):
+                raise Refused("it lacks transactions that the log holds", cause=Cause.TRANSACTIONS_MISSING)
+            raise Refused("it has reused GTIDs", cause=Cause.OTHER_HISTORY)
         return session
 
     def _read(self, term, run):
@@ -106,7 +108,7 @@ class Reader:
                 except ServerError as error:
                     if self._run is run:
                         state = SourceState.REFUSED if isinstance(error, Refused) else SourceState.CONNECTING
-                        self._report(state, server, error=str(error))
+                        self._report(state, server, error=str(error), cause=getattr(error, "cause", None))
                     self._scheduler.sleep(_RETRY)
 
     def _dump(self, term, run, session):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import traceback
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -54,11 +55,16 @@ def run_seed(seed):
 def _noting_logs(world):
     """Put the nodes' logs into the history. An exception that a thread has only logged fails the seed."""
 
+    recent = []
+
     def handle(record):
         if world.scheduler.process is not world.scheduler.outside:
             if record.exc_info:
                 raise ViolationError("".join(traceback.format_exception(record.exc_info[1])))
-            world.note(record.getMessage())
+            text = record.getMessage()
+            if (shape := re.sub(r"for \d+ s", "", text)) not in recent:  # a lasting problem is logged every second
+                world.note(text)
+            recent[:] = [shape]
 
     logger, handler = logging.getLogger("kingbus_node"), logging.Handler()
     handler.handle, level = handle, logger.level
