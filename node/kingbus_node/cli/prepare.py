@@ -43,7 +43,7 @@ failover_option: Final = click.option(
     "--failover",
     "mode",
     type=click.Choice(["manual", "automatic"]),
-    help="What happens when the source fails. `manual`: you run `kingbus source promote`. `automatic` (MySQL only): "
+    help="What happens when the source fails. `manual`: you run `kingbus source promote`. `automatic`: "
     "Kingbus promotes a candidate by itself. When failover is first turned on, the default is manual.",
 )
 rejoin_option: Final = click.option(

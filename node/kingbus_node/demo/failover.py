@@ -3,7 +3,7 @@
 1. A source starts, with one ordinary asynchronous replica of the cluster as its failover candidate. Eight clients
    append to lists and record every commit that they see.
 2. The source and the leader are killed (SIGKILL) at the same time.
-3. A new leader is elected and the replica is promoted: automatically on MySQL, by command on MariaDB. Writes resume.
+3. A new leader is elected, and promotes the replica. Writes resume.
 4. The new source is checked for every recorded commit.
 5. The old source restarts fenced. ``kingbus source rejoin --rewind`` undoes its errant transactions, if it has any, and
    makes it a replica. Its tables are compared with those of the new source.
@@ -15,7 +15,6 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, rejoin_arguments
 from kingbus_node.demo.scenario import Scenario
 from kingbus_node.demo.servers.compare import differences
@@ -35,13 +34,10 @@ class FailoverDemo(Scenario):
     if_equal = "The old source is a replica, with the same data as the new source."
 
     def _start(self, binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> None:
-        self._automatic = binaries.flavor is Flavor.MYSQL
         with self._console.status(
             "starting a source, a replica and 3 Kingbus nodes (a minute or two on a busy machine)"
         ):
-            self._topology = FailoverTopology(
-                binaries, directory, "automatic" if self._automatic else "manual", cleanup
-            )
+            self._topology = FailoverTopology(binaries, directory, "automatic", cleanup)
         self._dba = Dba(directory / "dba", binaries)
         self._report("the source is protected: it can fail without losing an acknowledged commit")
 
@@ -59,8 +55,6 @@ class FailoverDemo(Scenario):
             killed_at, written = time.monotonic(), ledger.progress
             self._report(f"killed the source and {leader.name}, the Kingbus leader (SIGKILL)", "bold red")
             self._report(f"{cluster.wait_leader(other_than=leader).name} is the new Kingbus leader")
-            if not self._automatic:
-                wait_until(self._try_promote, _TIMEOUT, "the replica to be promoted", interval=0.2)
             wait_until(lambda: ledger.progress > written + 1, _TIMEOUT, "the clients to write again")
             took = time.monotonic() - killed_at
             self._report(
@@ -77,6 +71,3 @@ class FailoverDemo(Scenario):
         self._dba.show(self._console, rejoin_arguments(cluster.wait_leader(), topology.name(source), "--rewind"))
         wait_caught_up(replica, source, _TIMEOUT)
         return missing + differences(replica, source)
-
-    def _try_promote(self) -> bool:
-        return self._topology.post("/v1/source/promote", {})[0] == 200

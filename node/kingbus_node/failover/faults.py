@@ -59,13 +59,22 @@ def _unreachable(seen: Observation) -> Fault | None:
     poll = seen.poll(source)
     if seen.reader.is_receiving or not (poll.is_overdue or seen.why_not_source()):
         return None
+    long_wait = max(limits.after, limits.stalled_after)
+    wait = limits.after if candidates_can_probe(seen) or (outage is not None and outage.has_left) else long_wait
     if outage is not None and outage.is_replaced:
         text = seen.why_not_source() or f"the server at {source} refuses the login, and may be another one"
-        return Fault(Kind.REPLACED, text, limits.after - max(poll.age, outage.seconds))
+        return Fault(Kind.REPLACED, text, wait - max(poll.age, outage.seconds))
     if outage is not None and outage.may_be_running:
         text = f"{source} answers, but the cluster has been cut off from it for {poll.age:.0f} s"
-        return Fault(Kind.CUT_OFF, text, max(limits.after, limits.stalled_after) - poll.age)
-    return Fault(Kind.DOWN, f"{source} has been unreachable for {poll.age:.0f} s", limits.after - poll.age)
+        return Fault(Kind.CUT_OFF, text, long_wait - poll.age)
+    return Fault(Kind.DOWN, f"{source} has been unreachable for {poll.age:.0f} s", wait - poll.age)
+
+
+def candidates_can_probe(seen: Observation) -> bool:
+    """Return whether a candidate can test that it reaches the source. MariaDB cannot, so there a source that is merely
+    silent gets as much time as one that is known to be cut off.
+    """
+    return seen.state.flavor is Flavor.MYSQL
 
 
 def _stalled(seen: Observation) -> Fault | None:
@@ -94,12 +103,12 @@ def is_gone(seen: Observation) -> bool:
 
 
 def probing_candidate(seen: Observation) -> Address | None:
-    """Return the candidate that is to try the source's address, if that can change a decision. MariaDB cannot try."""
-    if not seen.is_managed or seen.state.flavor is not Flavor.MYSQL or not seen.poll(seen.source).is_overdue:
+    """Return the candidate that is to try the source's address, if that can change a decision."""
+    if not seen.is_managed or not candidates_can_probe(seen) or not seen.poll(seen.source).is_overdue:
         return None
     found = None if seen.outage is None else seen.outage.found
     is_automatic = seen.config.source.failover.mode == "automatic"
-    if found is Found.SILENCE or (is_automatic and found in (None, Found.NO_SERVER)):
+    if found is Found.SILENCE or (is_automatic and found in (None, Found.NO_SERVER, Found.NO_ROUTE)):
         return min(seen.promotable(), key=seen.missing_count, default=None)
     return None
 
@@ -110,7 +119,6 @@ def probing_candidate(seen: Observation) -> Address | None:
 class Obstacle(Enum):
     """A reason why there can be no automatic failover."""
 
-    NEEDS_MYSQL = auto()
     NO_GTIDS = auto()
     SINGLE_NODE = auto()
     UNPROTECTED = auto()
@@ -122,8 +130,6 @@ def failover_obstacle(seen: Observation) -> Obstacle | None:
     """Return what rules out an automatic failover, as far as that is known without asking the nodes and the candidate.
     The leader acts on this, and status reports it before the failover is due.
     """
-    if seen.state.flavor is Flavor.MARIADB:  # its replicas cannot test whether they reach the source
-        return Obstacle.NEEDS_MYSQL
     if why_no_failover(seen.state):
         return Obstacle.NO_GTIDS
     if not seen.has_other_voter:
@@ -149,7 +155,6 @@ def automatic_target(seen: Observation) -> Address | None:
         promote = "run `kingbus source promote`"
         anyway = "to fail over anyway, run `kingbus source promote --accept-loss`"
         refusals = {
-            Obstacle.NEEDS_MYSQL: f"{fault.text}. Automatic failover needs MySQL: {promote}",
             Obstacle.NO_GTIDS: str(why_no_failover(seen.state)),
             Obstacle.SINGLE_NODE: unconfirmed,
             Obstacle.UNPROTECTED: f"{fault.text}, and was not protected: {anyway}",
@@ -158,7 +163,8 @@ def automatic_target(seen: Observation) -> Address | None:
         }
         raise CommandRejected(refusals[obstacle])
     if fault.kind in (Kind.DOWN, Kind.REPLACED, Kind.CUT_OFF):
-        if (outage := seen.outage) is None or (fault.kind is Kind.DOWN and outage.candidate_reaches is None):
+        needs_probe = fault.kind is Kind.DOWN and candidates_can_probe(seen)
+        if (outage := seen.outage) is None or (needs_probe and outage.candidate_reaches is None):
             return None
         if not outage.is_confirmed and outage.found is not Found.SOURCE:  # which takes logins, but hangs otherwise
             raise CommandRejected(unconfirmed)

@@ -15,7 +15,8 @@ class Found(Enum):
     OTHER_SERVER = auto()  # or the same one without the log's transactions
     UNKNOWN_LOGIN = auto()  # a server without the account, the key or the certificate. It does not say who it is
     REFUSAL = auto()  # for another reason, such as a locked account or too many connections
-    NO_SERVER = auto()  # the connection fails at once
+    NO_SERVER = auto()  # the connection is refused, or the name is gone
+    NO_ROUTE = auto()  # it fails at once in another way, which says nothing about the server
     SILENCE = auto()
 
 
@@ -26,6 +27,7 @@ class Outage:
     found: Found  # by the leader
     is_confirmed: bool = False  # another voter has tried too, and none has reached the source
     candidate_reaches: bool | None = None  # None until a candidate has tried
+    has_left: bool = False  # a majority of the voters finds no server at the address, or another one
 
     @property
     def is_replaced(self) -> bool:

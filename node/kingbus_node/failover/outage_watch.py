@@ -12,6 +12,7 @@ import logging
 import socket
 from collections.abc import Iterator
 from concurrent.futures import Future
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -50,6 +51,18 @@ _ASK_AGAIN: Final = 1.0
 _ASK_AGAIN_SLOWLY: Final = 5.0  # failed logins can lock an account
 _TRANSFER_TIMEOUT: Final = 10.0
 _CLIENT_ERRORS: Final = range(CR.CR_ERROR_FIRST, 3000)  # all others come from a server
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
+_HAS_LEFT: Final = "the source has left"
+_ANSWERS: Final[dict[Found, bool | str]] = {
+    Found.SOURCE: True,
+    Found.OTHER_SERVER: _HAS_LEFT,
+    Found.UNKNOWN_LOGIN: _HAS_LEFT,
+    Found.REFUSAL: "access is denied",
+    Found.NO_SERVER: _HAS_LEFT,
+    Found.NO_ROUTE: False,
+    Found.SILENCE: False,
+}
+"""The responses to `_REACH_RPC`. Nodes of earlier releases never send `_HAS_LEFT`, and read it as False."""
 
 
 class OutageWatch:
@@ -66,8 +79,8 @@ class OutageWatch:
     def _reset(self, source: Address | None = None) -> None:
         self._source, self._since = source, runtime.monotonic()
         self._ask_at = self._probe_at = 0.0
-        self._answers: tuple[Found, bool] | None = None  # `Outage.found` and `Outage.is_confirmed`
-        self._asking: Future[tuple[Found, bool]] | None = None
+        self._answers: Outage | None = None  # of the nodes
+        self._asking: Future[Outage] | None = None
         self._probe: Future[bool | None] | None = None
         self._candidate_reaches: bool | None = None
         self._topology.outage = None
@@ -93,7 +106,9 @@ class OutageWatch:
         self._ask_candidate(seen)
         if self._answers is not None:
             seconds = runtime.monotonic() - self._since
-            self._topology.outage = Outage(seen.source, seconds, *self._answers, self._candidate_reaches)
+            self._topology.outage = replace(
+                self._answers, source=seen.source, seconds=seconds, candidate_reaches=self._candidate_reaches
+            )
             if is_gone(self._topology.observe()):
                 self._topology.withdraw_route(leader_term, seen.source)
 
@@ -105,21 +120,24 @@ class OutageWatch:
             self._asking = in_thread(_QUESTION, partial(self._compare_nodes, leader_term, endpoint))
         if (asking := self._asking) is not None and asking.done():
             self._asking, self._ask_at = None, runtime.monotonic() + _ASK_AGAIN_SLOWLY
-            self._answers = found, is_confirmed = asking.result()
-            if seen.is_managed and not (is_confirmed and found in (Found.UNKNOWN_LOGIN, Found.REFUSAL)):
+            self._answers = answers = asking.result()
+            if seen.is_managed and not (answers.is_confirmed and answers.found in (Found.UNKNOWN_LOGIN, Found.REFUSAL)):
                 self._ask_at = runtime.monotonic() + _ASK_AGAIN
 
-    def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> tuple[Found, bool]:
+    def _compare_nodes(self, leader_term: LeaderTerm, source: Address) -> Outage:
         """Return what this node finds, and whether the others confirm an outage. Hand over to one that has none."""
-        voters = [m for m in self._cluster.members() if m.role == "voter" and m.reachable and not m.leader]
-        asked = [(voter, in_thread(_QUESTION, partial(self._ask, voter, source))) for voter in voters]
+        voters = [m for m in self._cluster.members() if m.role == "voter"]
+        others = [voter for voter in voters if voter.reachable and not voter.leader]
+        asked = [(voter, in_thread(_QUESTION, partial(self._ask, voter, source))) for voter in others]
         found = self._look(source)
         answers = [(voter, answer.result()) for voter, answer in asked]
-        reached = [voter for voter, answer in answers if answer]
+        reached = [voter for voter, answer in answers if answer is True]
         # Look again: the source may have come back between this node's attempt and theirs.
         if reached and found is not Found.SOURCE and (found := self._look(source)) is not Found.SOURCE:
             self._hand_over(leader_term, source, max(reached, key=lambda voter: voter.priority))
-        return found, not reached and any(answer is False for _, answer in answers)
+        given = [answer for _, answer in answers if answer is not None]
+        has_left = [_ANSWERS[found], *given].count(_HAS_LEFT) > len(voters) // 2
+        return Outage(source, 0.0, found, is_confirmed=bool(given) and not reached, has_left=has_left)
 
     def _hand_over(self, leader_term: LeaderTerm, source: Address, voter: MemberStatus) -> None:
         if self._ingest.status().is_receiving or self._topology.metadata.promotion is not None:
@@ -138,7 +156,7 @@ class OutageWatch:
 
         def recheck() -> None:
             members = (m for m in self._cluster.members() if m.address in cut_off and not m.leader)
-            back = cut_off - {member.address for member in members if not self._ask(member, reader.endpoint)}
+            back = cut_off - {member.address for member in members if self._ask(member, reader.endpoint) is not True}
             self._topology.record(
                 leader_term, lambda old: Metadata.cut_off_nodes.to(sorted({*old.cut_off_nodes} - back))
             )
@@ -168,23 +186,17 @@ class OutageWatch:
                 logger.info("cannot ask %s whether it reaches %s: %s", candidate, source, error)
                 return None
 
-    def _ask(self, node: MemberStatus, source: Address) -> bool | None:
-        """Return whether a node reaches the source, or None if it does not say."""
+    def _ask(self, node: MemberStatus, source: Address) -> object:
+        """Return one of `_ANSWERS`, or None if the node does not say what it finds."""
         try:
-            response = self._topology.connections.call_node(
-                self._cluster, node, _REACH_RPC, str(source), _REACH_TIMEOUT
-            )
+            return self._topology.connections.call_node(self._cluster, node, _REACH_RPC, str(source), _REACH_TIMEOUT)
         except rpc.RpcError:
             return None
-        return None if response is None else response is True
 
     def _handle_reach(self, request: object) -> object:
-        """Tell the leader whether this node reaches the source: a bool, a refusal, or None for an unknown address."""
+        """Tell the leader what this node finds: one of `_ANSWERS`, or None for an unknown address."""
         endpoint = next((at for at in self._topology.settings().servers if str(at) == request), None)
-        if endpoint is None:
-            return None
-        found = self._look(endpoint)
-        return "access is denied" if found in (Found.UNKNOWN_LOGIN, Found.REFUSAL) else found is Found.SOURCE
+        return None if endpoint is None else _ANSWERS[self._look(endpoint)]
 
     def _look(self, endpoint: Address) -> Found:
         """Log in as the reader would. If a waiting commit blocks that, a standby session still reaches the source."""
@@ -220,5 +232,8 @@ def _classify(error: ServerError, *, has_timed_out: bool) -> Found:
     if not isinstance(error, Disconnected) or (error.code and error.code not in _CLIENT_ERRORS):
         return Found.REFUSAL
     cause = error.__cause__
-    is_dns_down = isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_AGAIN
-    return Found.SILENCE if has_timed_out or is_dns_down else Found.NO_SERVER
+    dns_error = cause.errno if isinstance(cause, socket.gaierror) else None
+    if has_timed_out or dns_error == socket.EAI_AGAIN:
+        return Found.SILENCE
+    is_vacant = isinstance(cause, ConnectionRefusedError) or dns_error in _NO_SUCH_NAME
+    return Found.NO_SERVER if is_vacant else Found.NO_ROUTE

@@ -16,7 +16,7 @@ from kingbus_node.api.failover import (
     ServerHealth,
 )
 from kingbus_node.api.source import WaitsFor
-from kingbus_node.failover.faults import Kind, Obstacle, failover_obstacle, source_fault
+from kingbus_node.failover.faults import Kind, Obstacle, candidates_can_probe, failover_obstacle, source_fault
 from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
@@ -248,10 +248,16 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
     if fault is None and reader.state is SourceState.CONNECTED:
         return NextFailover("waiting", f"{will} if the binlog connection to the source fails too")
     if fault is None:
-        return NextFailover("waiting", f"{will} if the source answers no poll for {failover.after:g} s")
+        wait = f"{failover.after:g} s"
+        if not candidates_can_probe(seen) and failover.stalled_after > failover.after:
+            wait = f"{failover.stalled_after:g} s, or refuses connections for {wait}"
+        return NextFailover("waiting", f"{will} if the source answers no poll for {wait}")
     left = max(0.0, fault.left)
     when = f"in {math.ceil(left)} s" if left else "now"
-    return NextFailover("waiting", f"{will} {when}, {_CONDITIONS[fault.kind]}", round(left, 1))
+    condition = _CONDITIONS[fault.kind]
+    if fault.kind is Kind.DOWN and not candidates_can_probe(seen):
+        condition = "unless a node reaches the source"
+    return NextFailover("waiting", f"{will} {when}, {condition}", round(left, 1))
 
 
 def _describe_obstacle(seen: Observation) -> tuple[str, str]:
@@ -261,8 +267,6 @@ def _describe_obstacle(seen: Observation) -> tuple[str, str]:
     match failover_obstacle(seen):
         case None:
             return "", ""
-        case Obstacle.NEEDS_MYSQL:
-            return "that needs MySQL", f"Run {first}{promote}"
         case Obstacle.NO_GTIDS:
             return str(why_no_failover(seen.state)), ""
         case Obstacle.SINGLE_NODE:

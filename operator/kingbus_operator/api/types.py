@@ -372,7 +372,7 @@ class Failover(Model):
     mode: FailoverMode = Field(
         default=FailoverMode.OFF,
         description="Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail over when "
-        "the source is unreachable or its commits stand still (MySQL only).",
+        "the source is unreachable or its commits stand still.",
     )
     candidates: list[Endpoint] = Field(
         default_factory=list,

@@ -49,7 +49,6 @@ def outlook(
     has_other_voter=True,
     refusal=None,
     mode="automatic",
-    flavor=Flavor.MYSQL,
     protected=True,
     able=True,
     promotion=None,
@@ -57,12 +56,9 @@ def outlook(
 ):
     upstream = UPSTREAM if able else replace(UPSTREAM, problem="has stopped replication")
     candidate = replica_status(upstream=replace(upstream, receiver=Receiver.SEARCHING) if repointing else upstream)
-    if flavor is Flavor.MARIADB:
-        candidate = MARIADB
     seen = observation(
         {SOURCE: LastPoll(source_status(), error, age=silent), OTHER: candidate},
         metadata=Metadata.promotion.to(promotion) | (PROTECTED if protected else {}),
-        flavor=flavor,
         mode=mode,
         reader=READING if reader is SourceState.CONNECTED else RECONNECTING,
         has_other_voter=has_other_voter,
@@ -88,7 +84,6 @@ def test_countdown_is_what_remains_of_the_configured_time():
         ({"error": None, "silent": 0}, "waiting", "Kingbus will fail over automatically if the source answers no poll"),
         ({"error": None, "silent": 0, "able": False}, "blocked", f"{NO}no candidate can be promoted"),
         ({"reader": SourceState.CONNECTED}, "waiting", "Kingbus will fail over automatically if the binlog connection"),
-        ({"flavor": Flavor.MARIADB}, "blocked", f"{NO}that needs MySQL"),
         ({"has_other_voter": False}, "blocked", f"{NO}a single node"),
         ({"protected": False}, "blocked", f"{NO}the source was not protected"),
         ({"able": False}, "blocked", f"{NO}no candidate can be promoted"),

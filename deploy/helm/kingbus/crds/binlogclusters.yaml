@@ -356,7 +356,7 @@ spec:
                     properties:
                       mode:
                         description: 'Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail
-                          over when the source is unreachable or its commits stand still (MySQL only).'
+                          over when the source is unreachable or its commits stand still.'
                         type: string
                         enum:
                         - 'Off'

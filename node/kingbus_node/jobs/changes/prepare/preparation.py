@@ -234,8 +234,6 @@ class _Preparation:
                 problem = (
                     f"is too old for failover: upgrade it to {'.'.join(map(str, dialect.oldest_managed))} or newer"
                 )
-            elif dialect.is_mariadb and self._request.mode == "automatic":
-                problem = "is MariaDB, and automatic failover needs MySQL. Use --failover manual"
             if problem:
                 raise OperationError(f"{server.address} {problem}", Reason.SETTINGS)
 
