@@ -1,7 +1,7 @@
 """``make failover``: inject every kind of source failure under load, and check that no successful commit is lost.
 
 After each fault, ``kingbus source rejoin`` brings the former source back, and all servers must have the same data.
-With ``--heal``, the cluster does that by itself, and on MySQL also the failover.
+With ``--heal``, the cluster does that by itself, and also the failover.
 With ``--random``, each seed draws settings, work and a fault, and the repairs are those that status advises.
 Example: ``--rounds 100 --flavor mariadb --seed 7 --only frozen``. The seed determines the faults and their order.
 """
@@ -21,7 +21,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from support.failover.faults import FAULTS, promote_with_retry
+from support.failover.faults import FAULTS
 from support.failover.healing import errant_transactions, leader_status, rejoin_of, transactions, wait_rejoin
 from support.failover.testbed import FailoverEnv, Rejoined
 from support.failover.workload import IRREVERSIBLE, SERVER_OPTIONS, Workload
@@ -167,8 +167,6 @@ class UnattendedFailovers(Failovers):
 
         def inject() -> None:
             with outage(testbed, old, random.Random(self._rng.random())):
-                if old.flavor is Flavor.MARIADB:
-                    promote_with_retry(testbed, new)
                 testbed.wait_source(other_than=old, timeout=120)
                 wait_rejoin(testbed, old, "waiting")
                 if old.running:  # its clients hang until the leader has fenced it
@@ -304,7 +302,7 @@ def main() -> None:
         "--only", default="", help="faults whose names hold this text; with --random, any draws: xa,frozen"
     )
     parser.add_argument("--random", action="store_true", help="draw settings, work and the fault from each seed")
-    parser.add_argument("--heal", action="store_true", help="rejoin: rewind, and on MySQL automatic failover")
+    parser.add_argument("--heal", action="store_true", help="rejoin: rewind, and automatic failover")
     parser.add_argument("--irreversible", type=float, help="share of the rounds with DDL etc.: 0.4, with --heal 0.1")
     parser.add_argument("--pause", type=float, default=0.2, help="seconds between two commits of a client")
     parser.add_argument("--minutes", type=float, default=float("inf"), help="begin no round after this time")
@@ -324,7 +322,9 @@ def main() -> None:
     flavor, end = RELEASES[release].flavor, time.monotonic() + 60 * args.minutes
     layout = {"servers": 3}
     if args.heal:
-        layout = {"rejoin": "rewind", "mode": "automatic" if flavor is Flavor.MYSQL else "manual"}
+        layout = {"rejoin": "rewind", "mode": "automatic"}
+        if flavor is Flavor.MARIADB:  # the test bed's proxies refuse no connection, so `after` does not apply
+            layout["failover"] = {"stalled_after": "5s"}
     with (
         temporary_pool("failover", lean=True) as pool,
         closing(

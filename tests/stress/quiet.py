@@ -15,7 +15,6 @@ from collections import Counter
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import closing
 
-from support.failover.faults import promote_with_retry
 from support.failover.testbed import FailoverEnv
 from support.servers.chain import SOURCE
 from support.servers.long_runs import progress_printer, temporary_pool
@@ -84,7 +83,8 @@ def main() -> None:
     ):
         former, source = testbed.servers
         Ledger.create(former)
-        promote_with_retry(testbed, source)
+        former.kill()
+        testbed.wait_source(other_than=former, timeout=120)
         testbed.rejoin(former)
         testbed.wait_protected()
         wait_caught_up(source, former)

@@ -48,7 +48,7 @@ SETTINGS: Mapping[str, Setting] = {
     "short-timeouts": _on_both(0.3, {f"{name}-timeout": 5 for name in _TIMEOUTS}),
     "mixed-versions": _on_both(0.15, {}),
     "three-servers": _on_both(0.3, {}),
-    "automatic-failover": Setting(0.8, {}, None),
+    "automatic-failover": _on_both(0.8, {}),
     "automatic-rewind": _on_both(0.6, {}),
 }
 

@@ -47,12 +47,12 @@ class Results:
         self.pauses: dict[str, list[float]] = defaultdict(list)
         self.problems: list[str] = []
 
-    def show(self) -> None:
+    def show(self, flavor: Flavor) -> None:
         print("\n| fault | rounds | writes stopped: least, s | median, s | most, s | limit, s |\n|---|" + "---:|" * 5)
         for name, fault in FAULTS.items():
             if pauses := self.pauses[name]:
                 figures = " | ".join(f"{of(pauses):.1f}" for of in (min, statistics.median, max))
-                print(f"| {name} | {len(pauses)} | {figures} | {fault.limit} |")
+                print(f"| {name} | {len(pauses)} | {figures} | {fault.limit_on(flavor)} |")
         print("", *self.problems, sep="\n", flush=True)
 
 
@@ -73,8 +73,8 @@ def _play(this: Round, name: str, results: Results) -> None:
     ended.set()
     this.check_commits()
     pause, problems = this.application.longest_pause(this.began), list(this.check_status())
-    if pause > fault.limit + this.slack:
-        problems.append(f"writes stopped for {pause:.1f} s, and the limit is {fault.limit + this.slack:g} s")
+    if pause > (limit := fault.limit_on(site.flavor) + this.slack):
+        problems.append(f"writes stopped for {pause:.1f} s, and the limit is {limit:g} s")
     if fault.outcome in (Outcome.UNNOTICED, Outcome.SOURCE_STAYS) and this.has_failed_over():
         problems.append("a working source was replaced")
     if fault.outcome is Outcome.UNNOTICED and this.dropped_sessions():
@@ -89,7 +89,7 @@ def _run_rounds(site: Site, args: argparse.Namespace, results: Results) -> None:
     names = itertools.islice(_shuffled(args.faults, rng), args.rounds or len(args.faults))
     with closing(Application()) as application, closing(Monitor(site)) as monitor:
         for number, name in enumerate(names, start=1):
-            if FAULTS[name].outcome is Outcome.LIMITED_FAILOVER and site.flavor is Flavor.MYSQL:
+            if FAULTS[name].outcome is Outcome.LIMITED_FAILOVER:
                 if limited_failovers == 2:
                     site.log("letting the source take commits for a minute")
                     time.sleep(_SETTLING)
@@ -131,7 +131,7 @@ def main() -> None:
         log(f"seed {args.seed}, on {args.flavor}; the logs are in {logs}")
         site = Site(args.flavor, directory, logs, cleanup, log)
         site.set_up()
-        cleanup.callback(results.show)
+        cleanup.callback(results.show, args.flavor)
         _run_rounds(site, args, results)
     sys.exit(1 if results.problems else 0)
 

@@ -84,6 +84,15 @@ def _nodes_are_cut_from_source(this: Round) -> None:
     this.wait_failover()
 
 
+def _source_stays_down(this: Round) -> None:
+    """The server is killed and not restarted, so its host refuses connections."""
+    source = this.source
+    source.crash()
+    source.host.run(f"systemctl stop {source.unit}")
+    this.wait_failover()
+    source.host.run(f"systemctl start {source.unit}")
+
+
 def _source_goes_silent(this: Round) -> None:
     this.source.host.power_off()
     this.wait_failover()
@@ -174,11 +183,15 @@ class Outcome(Enum):
 
 
 class Fault(NamedTuple):
-    """`limit`: the seconds for which writes may stop."""
+    """`limit`: the seconds for which writes may stop. `is_silent`: the source's host answers no packet."""
 
     inject: Callable[[Round], None]
     outcome: Outcome
     limit: float
+    is_silent: bool = False
+
+    def limit_on(self, flavor: Flavor) -> float:
+        return self.limit + _STALLED_AFTER - _AFTER if self.is_silent and flavor is Flavor.MARIADB else self.limit
 
 
 FAULTS: Mapping[str, Fault] = {
@@ -188,11 +201,12 @@ FAULTS: Mapping[str, Fault] = {
     "crash-loop": Fault(_source_keeps_crashing, Outcome.LIMITED_FAILOVER, _AFTER + 6),
     "leader-cut": Fault(_leader_is_cut_from_source, Outcome.SOURCE_STAYS, 15),
     "nodes-cut": Fault(_nodes_are_cut_from_source, Outcome.LIMITED_FAILOVER, _STALLED_AFTER + 6),
-    "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, _AFTER + 3),
-    "source-and-leader-silent": Fault(_source_and_leader_go_silent, Outcome.FAILOVER, _AFTER + 6),
-    "dead-dump": Fault(_leader_leaves_a_dump, Outcome.FAILOVER, _AFTER + 6),
-    "dead-lock": Fault(_leader_leaves_a_lock, Outcome.FAILOVER, _AFTER + 6),
-    "blocked-applier": Fault(_reader_blocks_candidate, Outcome.FAILOVER, _AFTER + 10),
+    "source-killed": Fault(_source_stays_down, Outcome.FAILOVER, _AFTER + 3),
+    "source-silent": Fault(_source_goes_silent, Outcome.FAILOVER, _AFTER + 3, is_silent=True),
+    "source-and-leader-silent": Fault(_source_and_leader_go_silent, Outcome.FAILOVER, _AFTER + 6, is_silent=True),
+    "dead-dump": Fault(_leader_leaves_a_dump, Outcome.FAILOVER, _AFTER + 6, is_silent=True),
+    "dead-lock": Fault(_leader_leaves_a_lock, Outcome.FAILOVER, _AFTER + 6, is_silent=True),
+    "blocked-applier": Fault(_reader_blocks_candidate, Outcome.FAILOVER, _AFTER + 10, is_silent=True),
     "empty-server": Fault(_source_returns_empty, Outcome.FAILOVER, _AFTER + 6),
     "follower-silent": Fault(_follower_goes_silent, Outcome.UNNOTICED, 3),
     "rotation": Fault(_passwords_rotate, Outcome.UNNOTICED, 3),

@@ -6,7 +6,6 @@ import random
 import time
 from collections.abc import Callable, Iterator
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
 from stress.hosts.databases import TABLE, Database
 from stress.hosts.observers import Application, Monitor, healthy_without_commits
@@ -53,12 +52,6 @@ class Round:
         return self.application.server == self.candidate.host.name
 
     def wait_failover(self) -> None:
-        """Wait for a commit on the candidate. On MariaDB, promote it once status reports a fault."""
-        if self.site.flavor is Flavor.MARIADB:
-            now = time.monotonic()
-            self.wait(lambda: not all(sample.is_healthy for sample in self.monitor.since(now)), "a fault in status")
-            promote = f"kingbus source promote {self.candidate.name}"
-            self.wait(lambda: self.site.dba(promote, (0, 1)).returncode == 0, promote, interval=1)
         self.wait(self.has_failed_over, f"a commit on {self.candidate.name}")
 
     def dropped_sessions(self) -> int:

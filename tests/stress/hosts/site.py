@@ -70,8 +70,7 @@ class Site:
         self.app.run("umask 077; cat > .my.cnf", stdin=f"[client]\nuser={ADMINISTRATOR}\npassword={ADMINISTRATOR}\n")
         self.log("following the README")
         prepare, *others = documented("README.md", "kingbus setup").splitlines()
-        mode = "automatic" if self.flavor is Flavor.MYSQL else "manual"
-        self.dba_with_restarts(f"{prepare.partition('#')[0]} --failover {mode} --rejoin rewind")
+        self.dba_with_restarts(f"{prepare.partition('#')[0]} --failover automatic --rejoin rewind")
         self.dba("\n".join(others))
         hook = documented("docs/tasks/stop-a-database-server.md", "--print hook")
         for server in self.servers:
