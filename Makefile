@@ -205,8 +205,13 @@ test-races: venv servers $(if $(ARGS),,programs) ## look for races by pausing th
 	PYTHONPATH=tests/support/thread_jitter KINGBUS_STUMBLING=$(WHO) $(PYTEST) --timeout=900 $(ARGS)
 
 .PHONY: soak
-soak: venv ## run the Raft simulator on many seeds (SEEDS=100000 ARGS="--first 5000 --jobs 2")
+soak: venv ## run both simulators on many seeds; with ARGS, only that of Raft (SEEDS=100000 ARGS="--first 5000 --jobs 2")
 	$(PY) -m tests.simulation --seeds $(SEEDS) $(ARGS)
+	$(if $(ARGS),,$(MAKE) soak-failover)
+
+.PHONY: soak-failover
+soak-failover: venv ## run the failover simulator on many seeds (SEEDS=50000 ARGS="--jobs 2"); ARGS="--seed 7" prints one history
+	PYTHONPATH=tests $(PY) -m simulation.failover --seeds $(SEEDS) $(ARGS)
 
 .PHONY: explore
 explore: venv ## check the Raft core in every order of events, within small bounds

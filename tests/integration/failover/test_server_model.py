@@ -144,8 +144,9 @@ class Real(Subject):
         return self._commit.result() if self._commit.done() else "waits"
 
 
-@pytest.mark.long(but=f"{MYSQL}|{MARIADB}")
-@pytest.mark.parametrize("release", [MYSQL, MARIADB, MYSQL_8_0, "mariadb-11.8"])
+@pytest.mark.parametrize(
+    "release", [MYSQL, MARIADB, *(pytest.param(one, marks=pytest.mark.long) for one in (MYSQL_8_0, "mariadb-11.8"))]
+)
 def test_model_and_real_server_agree_after_each_step(pool, tmp_path, release):
     flavor, scheduler, expected = ensure(release).flavor, Scheduler(Random(0)), []
     modelled = Modelled(scheduler, flavor)

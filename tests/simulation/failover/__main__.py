@@ -18,6 +18,15 @@ def _run(mutation, seed):
         return run_seed(seed)
 
 
+def _find_rule_seeds(seeds):
+    """Print a seed for each entry of `MUTATIONS`, and return whether all have one."""
+    found = {}
+    for name, (known, expected, _) in MUTATIONS.items():
+        found[name] = next((seed for seed in (known, *seeds) if expected in (_run(name, seed).violation or "")), None)
+        print(f"{name}: {found[name]}", flush=True)
+    return None not in found.values()
+
+
 def main():
     parser = argparse.ArgumentParser(prog="python -m simulation.failover", description=__doc__)
     parser.add_argument("--seeds", type=int, default=1000, help="number of seeds")
@@ -26,11 +35,14 @@ def main():
     parser.add_argument("--jobs", type=int, default=1, help="number of processes")
     parser.add_argument("--without", choices=sorted(MUTATIONS), help="switch off this rule")
     parser.add_argument("--stop", action="store_true", help="stop at the first failing seed")
+    parser.add_argument("--rules", action="store_true", help="for each rule, find a seed that fails without it")
     options = parser.parse_args()
     if options.seed is not None:
         print(result := _run(options.without, options.seed))
         return 1 if result.violation else 0
     seeds, started = range(options.first, options.first + options.seeds), time.monotonic()
+    if options.rules:
+        return 0 if _find_rule_seeds(seeds) else 1
     failed = switches = 0
     with Pool(options.jobs, gc.freeze) as pool:
         for done, result in enumerate(pool.imap(partial(_run, options.without), seeds, chunksize=10), 1):

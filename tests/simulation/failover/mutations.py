@@ -17,7 +17,7 @@ from . import reader
 
 
 class Mutation(NamedTuple):
-    seed: int  # which fails with it. Find another with --without NAME --stop
+    seed: int  # which fails with it; --rules finds one
     violation: str  # a part of that seed's message
     patches: list[tuple]
 
