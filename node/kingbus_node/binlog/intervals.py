@@ -124,6 +124,9 @@ class Intervals:
         return self._combine(other, np.logical_and)
 
     def __sub__(self, other: Intervals) -> Intervals:
+        if len(self._bounds) == len(other._bounds) == 2:  # as in every poll of a server. numpy would be much slower
+            (start, end), (other_start, other_end) = self._bounds, other._bounds
+            return Intervals([(start, min(end, other_start)), (max(start, other_end), end)])
         return self._combine(other, np.greater)
 
     def encode(self) -> bytes:

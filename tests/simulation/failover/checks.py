@@ -57,7 +57,7 @@ class Checks:
         term, logged = self._world.raft.term, self._world.raft.transactions
         return [one for one, lapse in self._shown.items() if one in logged or lapse is None or term in lapse.seen_in]
 
-    def on_metadata(self, old, new, former):
+    def on_metadata(self, old, new, former, last_route):
         world, source = self._world, self._world.source
         self._accepts_loss = self._accepts_loss or bool(new.promotion and new.promotion.accept_loss)
         if source is not former:
@@ -66,6 +66,10 @@ class Checks:
             self._accepts_loss, source.skipped = False, []
             for lapse in filter(None, self._shown.values()):
                 lapse.seen_in.clear()
+        if world.route is source and last_route is not source and source.has_lost_disk and source.is_up:
+            polled = world.leader.controller.topology.observe().poll(source.address).status
+            is_known = polled is not None and polled.boot == source.boot
+            self._require(not is_known, f"applications are routed to {source.name}, which is empty")
         for name in sorted(new.read_route.servers.keys() - old.read_route.servers.keys()):
             server = next(one for one in world.servers if str(one.address) == name)
             is_empty = server.has_lost_disk and server.is_up and new.read_route.servers[name].boot == server.boot
@@ -126,8 +130,11 @@ class Checks:
 
     def check_status(self):
         """Compare the leader's status with the truth, and return whether it says "protected"."""
-        world = self._world
-        if world.leader.term is None or world.leader.controller.view().protected.state != "protected":
+        world, controller = self._world, self._world.leader.controller
+        if (
+            world.leader.term is None
+            or controller._protection(controller.topology.observe().for_status()).state != "protected"
+        ):
             return False
         unlogged = ", ".join(str(one) for one in self._blamed() if one not in world.raft.transactions)
         self._require(not unlogged, f"status says protected, but the log lacks {unlogged}")

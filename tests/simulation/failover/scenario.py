@@ -37,18 +37,23 @@ class Result:
 def run_seed(seed):
     random = Random(seed)
     config = faults.draw_configuration(random, random.choice((2, 3)))
-    world, violation = World(random, random.choice(("mysql", "mariadb")), config), None
-    world.note(f"{world.dialect.product}, {faults.describe(config)}")
+    world = World(random, random.choice(("mysql", "mariadb")), config)
+    return Result(seed, run_world(world), world.history, world.raft.state.metadata.settings.switches)
+
+
+def run_world(world, script=None):
+    """Return the violation, if there is one. `script` is called with the world, in place of random faults."""
+    world.note(f"{world.dialect.product}, {faults.describe(world.config)}")
     with (
         _noting_logs(world),
         patch.object(healer, "RewindProcess", Rewind),
         patch.object(rejoin, "plaintext_password", lambda *_: "secret"),
     ):
         try:
-            world.scheduler.run(_Scenario(world).run, world.checks.after_step)
+            world.scheduler.run(partial(_Scenario(world).run, script), world.checks.after_step)
         except ViolationError as error:
-            violation = str(error)
-    return Result(seed, violation, world.history, world.raft.state.metadata.settings.switches)
+            return str(error)
+    return None
 
 
 @contextmanager
@@ -107,9 +112,12 @@ class _Scenario:
                 return False
         return True
 
-    def run(self):
+    def run(self, script):
         self._set_up()
-        self._inject_faults()
+        if script is None:
+            self._inject_faults()
+        else:
+            script(self._world)
         self._recover()
 
     def _set_up(self):

@@ -46,6 +46,7 @@ class World:
         self.source = self.route = self.servers[0]  # by the committed metadata
         self.written_at = 0.0  # when the application began its last commit that has succeeded
         self.on_change = lambda: None  # called for each change of the metadata
+        self.triggers = {}  # for scripted cases: what happens right after a line of the history
         file = CurrentFile(1, "bin.000001", "bin.000001", 1, 4, closed=False)
         state = LogState(flavor=self.dialect.flavor, executed=gtids_of(self.dialect, []), file=file)
         state.metadata |= Metadata.cluster_uuid.to(CLUSTER_UUID) | Metadata.settings.to(seed(config))
@@ -78,6 +79,8 @@ class World:
     def note(self, text):
         who = self.scheduler.process.name
         self.history.append(f"{self.scheduler.now - START:7.3f}  {who:5}  {text}")
+        if action := self.triggers.pop(text, None):
+            action()
 
     def disturb(self, text):
         """Note an event that can keep the leader from acting for a while."""
@@ -94,7 +97,7 @@ class World:
             self.note(f"applications are routed to {self.route.name if self.route else 'no server'}")
         if old.protected != new.protected:
             self.note(f"the log calls these servers protected: {', '.join(new.protected) or 'none'}")
-        self.checks.on_metadata(old, new, source)
+        self.checks.on_metadata(old, new, source, route)
         self.on_change()
 
     def _tick(self):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import combinations, product
 
 import numpy as np
 import pytest
@@ -123,3 +124,8 @@ def test_full_range_of_mysql_gtid_numbers_fits() -> None:
     assert list(intervals) == [(1, 5), (6, 2**63 - 1)]
     assert (Intervals([(1, 2**63 - 1)]) - intervals) == Intervals([(5, 6)])
     assert intervals.contains_each(np.array([4, 5, 2**63 - 2])).tolist() == [True, False, True]
+
+
+def test_difference_of_single_intervals_equals_the_general_one():
+    for one, other in product([Intervals([pair]) for pair in combinations(range(6), 2)], repeat=2):
+        assert one - other == one._combine(other, np.greater)
