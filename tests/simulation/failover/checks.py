@@ -60,7 +60,7 @@ class Checks:
     def on_metadata(self, old, new, former, last_route):
         world, source = self._world, self._world.source
         self._accepts_loss = self._accepts_loss or bool(new.promotion and new.promotion.accept_loss)
-        if source is not former:
+        if source is not former and not source.has_lost_disk:  # while it was being named: see `on_statement`
             lost = ", ".join(str(one) for one in self._blamed() if one not in source.binlog or one in source.skipped)
             self._require(self._accepts_loss or not lost, f"the new source {source.name} lacks {lost}")
             self._accepts_loss, source.skipped = False, []
@@ -93,6 +93,8 @@ class Checks:
         else:
             is_last = self._changed_in.get(server) != world.raft.term.term
             self._require(is_last, f"the former leader {session.origin} changes {server.name} after its successor")
+        if statement.startswith("SET GLOBAL read_only = 0"):
+            self._require(not server.has_lost_disk, f"{server.name} is made writable, although it is empty")
         if statement in _FENCES:
             self._require(session in self._may_fence, f"{server.name} is fenced, although nothing is wrong with it")
 
