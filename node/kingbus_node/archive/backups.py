@@ -20,7 +20,6 @@ import json
 import re
 import secrets
 from bisect import bisect_left
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import MISSING, asdict, dataclass, fields
 from datetime import UTC, datetime
@@ -261,7 +260,7 @@ class BackupStore:
         """Delete a backup, finished or not. The manifest goes first, so that no half-deleted backup counts."""
         self._bucket.remove(f"{_MANIFESTS}/{backup_id}")
         names = [f"{_PARTS}/{name}" for name, _ in self._bucket.names(_PARTS, f"{backup_id}.")]
-        deque(self._in_parallel(partial(self._bucket.remove, name) for name in names), maxlen=0)
+        self._bucket.remove_all(names)
 
     def add_verification(self, record: VerificationRecord) -> None:
         self.upload(f"{_MANIFESTS}/{_VERIFICATION}{record.id}", asdict(record), b"")

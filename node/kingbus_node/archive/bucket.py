@@ -8,7 +8,7 @@ import heapq
 import logging
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import dropwhile, islice
 from operator import attrgetter
@@ -31,6 +31,7 @@ from kingbus_node.util.reloading import ReloadingFile
 logger = logging.getLogger(__name__)
 
 PAGE: Final = 1000  # object names per listing request
+_DELETE_BATCH: Final = 1000  # the most names that S3 takes in one request
 _NUMBER: Final = re.compile(r"0[0-8][0-9]{18}")
 _PROBE: Final = "probe"
 _NOT_ARCHIVES: Final = frozenset((_PROBE, "backups", "backup-parts", "errant"))
@@ -127,7 +128,12 @@ class Bucket:
         except (BaseError, FileNotFoundError) as error:
             raise self._error("list", error) from error
         if found != sorted({item for item in found if item > after}):
-            raise BucketError(f"{self.url} does not list objects in order: use a general purpose bucket")
+            # With versioning, SeaweedFS 4.09 repeats the offset. Do not tolerate that: it also lists no objects that
+            # follow many deleted ones.
+            raise BucketError(
+                f"{self.url} does not list objects in order: use a general purpose bucket. On SeaweedFS, use a bucket "
+                "without versioning"
+            )
         return found
 
     def scan_indexes(self, directory: str) -> Iterator[int]:
@@ -207,11 +213,29 @@ class Bucket:
 
     def remove(self, name: str) -> None:
         """Delete an object if it exists. Raises BucketError."""
+        self._remove_batch([name])
+
+    def remove_all(self, names: Iterable[str]) -> int:
+        """Delete those of the objects that exist, and return the number of names. Raises BucketError.
+
+        A batch is sent only after the previous one has succeeded. Of a batch that fails, any objects may remain.
+        """
+        rest, count = iter(names), 0
+        while batch := [*islice(rest, _DELETE_BATCH if self._directory is None else 1)]:
+            self._remove_batch(batch)
+            count += len(batch)
+        return count
+
+    def _remove_batch(self, names: Sequence[str]) -> None:
         try:
-            obstore.delete(self._store, name)
+            obstore.delete(self._store, names)
         except FileNotFoundError as error:
+            if len(names) > 1:  # the clients of Azure and Google give up at the first object that is missing
+                for name in names:
+                    self.remove(name)
+                return
             with suppress(NoObjectError):
-                self.read(name, 1)  # Azure sends no error code that would tell a missing object from a missing bucket
+                self.read(names[0], 1)  # Azure sends no error code that tells a missing object from a missing bucket
                 raise self._error("delete from", error) from error
         except (BaseError, OSError) as error:
             raise self._error("delete from", error) from error

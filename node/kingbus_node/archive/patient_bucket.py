@@ -85,8 +85,8 @@ class PatientBucket(Bucket):
     def directories(self) -> Sequence[str]:
         return self._patiently(super().directories)
 
-    def remove(self, name: str) -> None:
-        self._patiently(partial(super().remove, name))
+    def _remove_batch(self, names: Sequence[str]) -> None:
+        self._patiently(partial(super()._remove_batch, names))
 
     def _list_page(self, directory: str, after: str) -> list[tuple[str, float]]:
         return self._patiently(partial(super()._list_page, directory, after))

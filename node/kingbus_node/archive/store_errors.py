@@ -11,6 +11,8 @@ from kingbus_node.store.errors import StoreError
 _XML: Final = re.compile(r"<Code>(?P<code>[^<]*)</Code>(?:.*?<Message>(?P<message>[^<\n]*)[^<]*</Message>)?", re.DOTALL)
 """Only the first line of a message: Azure adds the request's id and time."""
 _STATUS: Final = re.compile(r"non-2xx status code: (\d{3}[^:\n]*)")
+_NOT_DELETED: Final = re.compile(r"request failed for key (?P<key>.+?): (?P<message>.*) \(code: (?P<code>\w+)\)")
+"""The store has accepted a batch of deletions, but has not deleted this object."""
 _OS_ERROR: Final = re.compile(r'Os \{[^}]*message: "([^"]+)"')
 _CERTIFICATE: Final = re.compile(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)")
 _OWN_ERROR: Final = re.compile(r"credential provider: BucketError: (.*)")
@@ -18,6 +20,7 @@ _VARYING: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, m
 """Query strings and timings. Without them a repeated error has the same text, and is logged once."""
 _MAX_LENGTH: Final = 200
 _TRY_AGAIN: Final = ("5", "408", "409", "429")  # how the HTTP statuses begin with which a store asks for a retry
+_DELETE_AGAIN: Final = ("InternalError", "ServiceUnavailable", "SlowDown", "OperationAborted", "5", "408", "429")
 
 _CREDENTIALS: Final = "Check archive.credentials_file, or the credentials in the environment"
 _REGION: Final = "Set archive.region to the bucket's region"
@@ -78,6 +81,8 @@ def is_outage(error: BaseException) -> bool:
     text = str(error)
     if _OWN_ERROR.search(text) or _CERTIFICATE.search(text) or any(marker in text for marker, _ in _SETUP_FAULTS):
         return False
+    if found := _NOT_DELETED.search(text):
+        return found["code"].startswith(_DELETE_AGAIN)
     if found := _STATUS.search(text):
         return found[1].startswith(_TRY_AGAIN) or error_code(error) == "RequestTimeout"  # which S3 sends with 400
     return True
@@ -94,6 +99,10 @@ def describe(error: BaseException, endpoint: str, scheme: str) -> str:
     text = str(error)
     if found := _OWN_ERROR.search(text):  # the credentials file is read for each request
         return found[1]
+    if found := _NOT_DELETED.search(text):
+        response = _one_line(f"{found['key']}: {found['code']}: {found['message']}").rstrip(".")
+        advice = f". Check whether the object is locked, and the credentials: they need {_PERMISSIONS[scheme]}"
+        return response if is_outage(error) else response + advice
     if found := _XML.search(text):
         response = ": ".join(_one_line(html.unescape(part)).rstrip(".") for part in found.groups() if part)
         if found["code"] in _DENIED:

@@ -12,6 +12,7 @@ kingbus archive verify --config /etc/kingbus/kingbus.yaml
 kingbus archive verify --config /etc/kingbus/kingbus.yaml --time 2d
 kingbus backup create
 kingbus backup create --config /etc/kingbus/kingbus.yaml --from db2:3306
+kingbus backup delete 20261215T020000.118Z-5f0c3a --config /etc/kingbus/kingbus.yaml
 kingbus backup fetch 20261215T020000.118Z-5f0c3a --config /etc/kingbus/kingbus.yaml --file backup.sql
 kingbus backup list --config /etc/kingbus/kingbus.yaml
 kingbus backup prune --config /etc/kingbus/kingbus.yaml --keep 7

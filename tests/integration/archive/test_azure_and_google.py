@@ -90,6 +90,12 @@ def test_object_is_removed_and_a_missing_one_is_no_error(bucket):
     bucket.create("a/x", b"x")
     bucket.remove("a/x")
     bucket.remove("a/x")
+    names = [f"a/{number}" for number in range(30)]
+    for name in names:
+        bucket.create(name, b"x")
+    bucket.remove_all(names[:3])
+    assert len([*bucket.names("a")]) == 27
+    bucket.remove_all(names)
     assert [*bucket.names("a"), *bucket.names("probe")] == []
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import shutil
 import time
 from contextlib import ExitStack
@@ -70,7 +71,7 @@ def test_cut_is_before_the_file_of_the_oldest_kept_backup(make, cluster, flavor)
     archive = make(flavor)
     _, kept, _ = map(archive.add, (1, 7, 11))
     objects = archive.objects()
-    expected = {"objects": 5, "before": "binlog.000004", "kept_for": f"backup {kept}", "problem": None}
+    expected = {"objects": 5, "before": "binlog.000004", "kept_for": f"backup {kept}", "problem": None, "advice": None}
     assert prune(archive, "--dry-run") == expected
     assert (archive.objects(), cluster.purged) == (objects, [])
     assert prune(archive) == expected
@@ -105,6 +106,35 @@ def test_newest_backup_of_each_method_stays_with_its_binlogs(make, rare, usual):
         archive.add(gtids, kind=usual)
     assert prune(archive)["kept_for"] == f"backup {kept}"
     assert archive.states() == ["usable"] * 3
+
+
+@pytest.mark.parametrize("holder", ["clone", "killed", "diverged"])
+def test_following_the_advice_releases_the_binlogs(make, holder):
+    archive = make()
+    if holder == "clone":
+        archive.add(1, kind=BackupKind.CLONE)
+    archive.add(7)
+    archive.add(11)
+    if holder == "killed":
+        archive.store.write_parts(new_backup_id(time.time()), PARTS)
+    if holder == "diverged":
+        archive.add(f"{SOURCE_UUID}:1-3:99")
+    output = archive.run("backup", "prune", "--keep=2", "--binlogs").stdout
+    assert "All binlogs are kept" in output
+    assert archive.run(*shlex.split(output.split("`")[1])[1:], "--yes").exit_code == 0
+    assert prune(archive)["objects"] == 5
+
+
+def test_advice_is_not_to_delete_the_last_dump_or_a_backup_that_holds_nothing(make, cluster):
+    archive = make()
+    archive.add(3)
+    for gtids in (9, 11):
+        archive.add(gtids, kind=BackupKind.CLONE)
+    assert prune(archive, "--dry-run")["advice"].endswith("until you take another dump backup.")
+    cluster.replicas = [reader("binlog.000002")]
+    assert prune(archive, "--dry-run")["advice"] is None
+    cluster.replicas = [reader("binlog.000001", connected=False)]
+    assert "kingbus replicas forget r" in prune(archive)["advice"]
 
 
 def test_backup_keeps_a_domain_that_began_after_it(make):
@@ -174,18 +204,30 @@ def test_nothing_is_deleted_unless_all_backups_are_known(make):
 
 
 def test_interruption_leaves_no_gap(make, monkeypatch):
-    archive, remove = make(), Bucket.remove
+    archive, remove = make(), Bucket._remove_batch
     archive.add(7)
 
-    def remove_one(bucket, name):
-        remove(bucket, name)
+    def remove_one(bucket, names):
+        remove(bucket, names)
         raise BucketError("the store is gone")
 
-    monkeypatch.setattr(Bucket, "remove", remove_one)
+    monkeypatch.setattr(Bucket, "_remove_batch", remove_one)
     for _ in range(5):
         assert archive.run("backup", "prune", "--keep=1", "--binlogs").exit_code == 1
         assert (archive.run("archive", "verify").exit_code, archive.states()) == (0, ["usable"])
     assert prune(archive)["objects"] == 0
+
+
+@pytest.mark.parametrize("deleted", [(1,), (4,), (1, 3), (0, 2, 4), (1, 2, 3, 4)], ids=str)
+def test_batch_that_failed_in_part_harms_no_backup_and_is_completed(make, deleted):
+    archive = make()
+    archive.add(7)
+    objects = archive.objects()
+    for number in deleted:
+        objects[number].unlink()
+    assert archive.states() == ["usable"]
+    assert (prune(archive)["objects"], archive.objects()) == (5 - len(deleted), objects[5:])
+    assert archive.run("archive", "verify").exit_code == 0
 
 
 def continued(make, last_of_first):

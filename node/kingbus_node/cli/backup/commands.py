@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from kingbus_node.cli.backup.create import create
+from kingbus_node.cli.backup.delete import delete
 from kingbus_node.cli.backup.fetch import fetch
 from kingbus_node.cli.backup.listing import list_
 from kingbus_node.cli.backup.prune import prune
@@ -12,6 +13,6 @@ from kingbus_node.cli.backup.scheduled import scheduled
 from kingbus_node.cli.backup.verify import verify
 
 
-@click.group(commands=[create, fetch, list_, prune, scheduled, verify])
+@click.group(commands=[create, delete, fetch, list_, prune, scheduled, verify])
 def backup() -> None:
     """Store backups of a server in the archive, for point-in-time recovery."""

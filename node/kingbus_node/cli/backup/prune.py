@@ -57,6 +57,8 @@ def run_prune(job: JobOptions, keep: int, form: Format, *, binlogs: bool) -> Non
     message = f"Backups kept: {result.kept}, usable: {result.usable}.{advice}"
     if result.binlogs is not None and result.binlogs.problem is None:
         message += f"\n{printable(_describe_expiry(result.binlogs, verb))}"
+        if result.binlogs.advice is not None:
+            message += f"\n{printable(result.binlogs.advice)}"
     fields = {name: value for name, value in asdict(result).items() if value is not None}
     print_result({**fields, "dry_run": job.dry_run}, form, message)
     if result.binlogs is not None and result.binlogs.problem is not None:

@@ -14,7 +14,7 @@ commands:
   replicas add HOST:PORT  * fill an empty server, and point it at the cluster's Service
   replicas verify HOST    * compare a replica's data with the source's
   backup list               list the backups, and the times that they restore
-  backup create           * back up a server into the archive; also: verify, prune, and `archive verify`
+  backup create           * back up a server into the archive; also: verify, prune, delete, and `archive verify`
   restore --into HOST     * restore a server, or with --table some tables
   candidates add HOST:PORT  make a server a failover candidate, and update the BinlogCluster; also: retire
   candidates verify       * compare each candidate's data with the source's, and mark those that differ
@@ -65,6 +65,7 @@ class Needs(NamedTuple):
 _COMMANDS: Final[Mapping[str, Needs]] = {
     "archive verify": Needs(archive=True, job=True),
     "backup create": Needs(archive=True, job=True),
+    "backup delete": Needs(archive=True, job=True),
     "backup fetch": Needs(archive=True),
     "backup list": Needs(archive=True),
     "backup prune": Needs(archive=True, job=True),

@@ -1,13 +1,14 @@
 """Deletes the archived binlogs that no backup and no reader needs, for ``kingbus backup prune --binlogs``.
 
-The cluster first stops serving the files that only the archive has. Then the objects go, oldest first, as they would by
-a bucket's lifecycle rule. So nodes of every release see expiry and no gap, wherever the command is interrupted.
+The cluster first stops serving the files that only the archive has. Then the objects go in batches, oldest first, as
+they would by a bucket's lifecycle rule. So nodes of every release see expiry and no gap. Only a batch that fails in
+part leaves gaps. Those precede everything that is needed, and the next run deletes the objects between them.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Final, NamedTuple
@@ -31,6 +32,7 @@ from kingbus_node.jobs.recovery.backup.schedule import find_archive
 from kingbus_node.retention.disconnected_replicas import MARGIN
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
+from kingbus_node.util.suggestions import suggest
 
 _GONE_AFTER: Final = 86_400.0  # seconds without an upload, after which a cluster that was replaced counts as gone
 
@@ -43,6 +45,7 @@ class Expiry:
     before: str | None = None  # the oldest binlog file that is needed
     kept_for: str | None = None  # who needs it
     problem: str | None = None  # why that is unknown, so that nothing was deleted
+    advice: str | None = None  # how to release the binlogs, if they are kept for longer than --keep suggests
 
 
 class _Need(NamedTuple):
@@ -51,38 +54,51 @@ class _Need(NamedTuple):
     who: str
     file: str | None = None
     start: int = 0  # its first entry
+    advice: str | None = None
 
 
 def expire_binlogs(
-    context: JobContext, catalog: ArchiveCatalog, kept: Sequence[ListedBackup], unfinished: Collection[str]
+    context: JobContext,
+    catalog: ArchiveCatalog,
+    kept: Sequence[ListedBackup],
+    unfinished: Collection[str],
+    advice: Mapping[str, str],
 ) -> Expiry:
-    """Delete what precedes the `kept` backups and all readers. Raises StoreError and OSError if a deletion fails."""
+    """Delete what precedes the `kept` backups and all readers. `advice` tells, by backup id, how to release the
+    binlogs of a backup. Raises StoreError and OSError if a deletion fails.
+    """
     if unfinished:  # only its manifest will tell where it is
-        return Expiry(kept_for=f"backup {min(unfinished)}, which is being taken or was killed within a day")
+        return Expiry(
+            kept_for=f"backup {min(unfinished)}, which is being taken or was killed within a day",
+            advice=f"If it was killed, run {suggest('backup delete', min(unfinished))}, and prune again.",
+        )
     if not any(item.state is BackupState.USABLE for item in kept):
         return Expiry(kept_for="lack of a usable backup")
     try:
         end, ranges = end_state(catalog), restorable_ranges(catalog)
         _check_other_archives(catalog, end)
-        needs = [_backup_need(catalog, item, ranges) for item in kept if item.state is not BackupState.OTHER_ARCHIVE]
+        needs = [
+            _backup_need(catalog, item, ranges)._replace(advice=advice.get(item.id))
+            for item in kept
+            if item.state is not BackupState.OTHER_ARCHIVE
+        ]
         readers, served = _read_readers(context.client, catalog), context.client.binlogs()
-        needs += (_reader_need(catalog, reader, served, end) for reader in readers)
-        need = min(needs, key=lambda need: need.start)
+        needs += (
+            _reader_need(catalog, reader, served, end)._replace(advice=_reader_advice(reader)) for reader in readers
+        )
+        need = min(needs, key=lambda need: (need.start, need.advice is not None))  # no advice that would free nothing
         # The entry before the file stays too: a node reads the GTIDs that it reports as purged from there.
         if need.file is None or (first := catalog.lookup(need.start - 1)) is None:
-            return Expiry(0, need.file, need.who)
+            return Expiry(0, need.file, need.who, advice=need.advice)
         if not context.dry_run:
             _stop_serving(context.client, served, need.file)
     except AdminError as error:
         return Expiry(problem=f"cannot ask the cluster which of them its readers need: {error}")
     except (OperationError, StoreError) as error:
         return Expiry(problem=str(error))
-    count = 0
-    for name in _objects_before(catalog, need.start - 1, first):
-        if not context.dry_run:
-            catalog.bucket.remove(name)
-        count += 1
-    return Expiry(count, need.file, need.who)
+    names = _objects_before(catalog, need.start - 1, first)
+    count = sum(1 for _ in names) if context.dry_run else catalog.bucket.remove_all(names)
+    return Expiry(count, need.file, need.who, advice=need.advice)
 
 
 def _backup_need(catalog: ArchiveCatalog, listed: ListedBackup, ranges: Sequence[Range]) -> _Need:
@@ -120,6 +136,12 @@ def _reader_need(catalog: ArchiveCatalog, reader: Replica, served: Sequence[Binl
         if file.name != sent.file and sent.reaches(FilePosition(file.name, 0)):
             place, left = FilePosition(file.name, file.size), left - file.size
     return _need_where(catalog, who, lambda state: _is_at_or_before(state, place), 1, end.index)
+
+
+def _reader_advice(reader: Replica) -> str | None:
+    if reader.connected:
+        return None
+    return f"If that reader will not return, run {suggest('replicas forget', reader.id)}, and prune again."
 
 
 def _is_at_or_before(state: LogState, position: FilePosition) -> bool:

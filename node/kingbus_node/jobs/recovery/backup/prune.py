@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.archive.backups import BackupKind, BackupStore, StoredParts
-from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup
 from kingbus_node.archive.verification_records import outdated_records
 from kingbus_node.jobs.context import JobContext
 from kingbus_node.jobs.recovery.backup.expiry import Expiry, expire_binlogs
+from kingbus_node.jobs.recovery.backup.last_backups import find_objection, list_with_parts
+from kingbus_node.util.suggestions import suggest
 
 ABANDONED_AFTER: Final = 86_400.0
 """Seconds without a new part, after which a backup without a manifest counts as killed. A run that was only slow
@@ -35,9 +38,8 @@ def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None]
     `deleted` gets a phrase for each backup as it goes. Raises OperationError, ConfigError, StoreError and OSError.
     """
     catalog = context.open_archive()
-    store, listed = BackupStore(catalog.bucket, catalog.keys), list_backups(catalog)
-    parts = store.stored_parts()
-    listed = [_with_all_parts(item, parts) for item in listed]
+    store = BackupStore(catalog.bucket, catalog.keys)
+    listed, parts = list_with_parts(catalog)
     surplus = [item.id for item in surplus_backups(listed, keep)]
     abandoned = abandoned_backups(parts, store.ids(), time.time())
     for what, ids in (("backup", surplus), ("the unfinished backup", abandoned)):
@@ -50,14 +52,26 @@ def prune_backups(context: JobContext, keep: int, deleted: Callable[[str], None]
             store.delete_verification(record.id)
     kept = [item for item in listed if item.id not in surplus]
     unfinished = parts.keys() - {*abandoned, *(item.id for item in listed)}
-    expiry = expire_binlogs(context, catalog, kept, unfinished) if binlogs else None
+    expiry = expire_binlogs(context, catalog, kept, unfinished, _advice(catalog, kept, keep)) if binlogs else None
     return PruneResult(surplus, abandoned, len(kept), sum(item.state is BackupState.USABLE for item in kept), expiry)
 
 
-def _with_all_parts(item: ListedBackup, parts: Mapping[str, StoredParts]) -> ListedBackup:
-    """Count every part of a usable backup, because others are deleted in its favour."""
-    is_whole = item.backup is not None and item.id in parts and parts[item.id].number >= item.backup.objects
-    return item if is_whole or item.state is not BackupState.USABLE else replace(item, state=BackupState.DAMAGED)
+def _advice(catalog: ArchiveCatalog, kept: Sequence[ListedBackup], keep: int) -> dict[str, str]:
+    """Explain, by id, the backups that can hold older binlogs than the newest `keep` usable ones do."""
+    beyond_keep = [item.id for item in kept if item.state is BackupState.USABLE][:-keep]
+    advice = {}
+    for item in kept:
+        if item.id in beyond_keep and item.backup is not None:
+            kind = item.backup.kind
+            text = f"It is the newest usable {kind} backup, so it stays until you take another {kind} backup."
+        elif item.state not in (BackupState.USABLE, BackupState.AHEAD):
+            text = f"It is not usable: {item.problem.rstrip('.') or item.state}."
+        else:
+            continue
+        if find_objection(catalog, item, kept) is None:
+            text += f" If you do not need it, run {suggest('backup delete', item.id)}, and prune again."
+        advice[item.id] = text
+    return advice
 
 
 def surplus_backups(listed: Sequence[ListedBackup], keep: int) -> list[ListedBackup]:
