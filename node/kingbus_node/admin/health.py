@@ -36,7 +36,9 @@ _MAX_CLOCK_SKEW: Final = 60.0
 _DAY: Final = 86400.0
 _EXPIRY_WARNING: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
 _RETIRE_ADVICE: Final = "retire it (docs/tasks/retire-a-server.md)"
-_HANG_ADVICE: Final = "Restore a majority, or see docs/tasks/take-writes-without-the-cluster.md"
+_UNFIXABLE_ADVICE: Final = f"If you cannot fix that, {_RETIRE_ADVICE}"
+_WAIT_ADVICE: Final = "Check again in a few seconds"
+_HANG_ADVICE: Final = "Start enough nodes for a majority, or see docs/tasks/take-writes-without-the-cluster.md"
 _BLOCKED_LOGINS: Final = Finding(
     "waiting commits may be blocking logins to the source",
     "it accepts connections but does not answer, as when CREATE USER or GRANT waits for this cluster",
@@ -110,40 +112,63 @@ def _unready_reasons(status: Status) -> list[str]:
 
 
 def _findings(status: Status) -> Iterator[Finding]:
-    """Yield the findings of a node that has a quorum and a leader, the most serious first."""
+    """Yield the findings of a node that has a quorum and a leader, the most serious first, but each after its cause."""
     nodes = [status.node]
     yield from _foreign_archive_findings(status)
+    is_out_of_space = status.source.cause == Cause.NO_SPACE
+    if is_out_of_space:
+        yield from _suspension_findings(status)
     if status.archive is not None and status.archive.awaits_source and not status.awaited_voters:
         yield from _member_findings(status.members)  # the advice about the servers would need a source
     elif status.role == "leader":
-        yield from _with_next_failover(status, [*_progress_findings(status), *_source_findings(status)])
-        yield from _member_findings(status.members)
-        is_protected = status.protected is not None and status.protected.state == "protected"
-        yield from _server_findings(status.servers, is_protected=is_protected)
-        yield from _binlog_findings(status)
-    if status.suspended and status.storage.low_on_space:
-        advice = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
-        yield Finding("cannot store new binlogs", "its disk is full or nearly full", advice, nodes)
-    elif status.suspended:
-        yield Finding("cannot become leader", status.suspended, nodes=nodes)
+        yield from _leader_findings(status)
+    if not is_out_of_space:
+        yield from _suspension_findings(status)
     if status.unreadable:
         yield Finding("cannot read all of the archive", status.unreadable, nodes=nodes)
     if status.users_error:
         advice = "Fix the file; until then the previous users stay in force"
         yield Finding("serve.users_file is invalid", status.users_error, advice, nodes)
     if status.config is not None and status.config.error:
-        advice = "The previous settings stay in force until that is resolved"
+        advice = "The node keeps its previous settings until you fix that"
         yield Finding("the configuration file is not in effect", status.config.error, advice, nodes)
     if count := status.storage.damaged:
-        summary = f"cannot repair {count} corrupt {'segment' if count == 1 else 'segments'}"
+        summary = f"cannot repair {count} corrupt {'segment' if count == 1 else 'segments'} of its stored binlogs"
         yield Finding(summary, advice="See the node's log for the reason", nodes=nodes)
     if status.certificate_ends is not None and (left := status.certificate_ends - time.time()) < _EXPIRY_WARNING:
         ends = f"expires in {left / _DAY:.0f} days" if left > _DAY else "expires within a day, or has expired"
         yield Finding(f"a TLS certificate {ends}", advice="Replace it, or connections will fail", nodes=nodes)
     if status.copying:
-        yield Finding(f"copying the log from {status.copying.peer}", nodes=nodes)
+        yield Finding(f"copying the log from {status.copying.peer}", advice="Wait until it has caught up", nodes=nodes)
     elif not status.ready:
         yield from (Finding("not serving replicas", reason, nodes=nodes) for reason in _unready_reasons(status))
+
+
+def _leader_findings(status: Status) -> Iterator[Finding]:
+    state = status.protected and status.protected.state
+    candidates = [server for server in status.servers if server.role != "source" and not server.reads_only]
+    has_ready_candidate = any(server.state == "up" and not server.obstacle for server in candidates)
+    causes = candidates if state == "unprotected" and not has_ready_candidate else []
+    faults = [*_progress_findings(status), *_source_findings(status)]
+    about_source = _with_next_failover(status, [*faults, *_protection_findings(status)])
+    yield from about_source[: len(faults)]
+    yield from _server_findings(causes, is_protected=False)  # they are why the source is not protected
+    yield from about_source[len(faults) :]
+    if (skew := abs(status.source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:
+        summary = f"the clocks of {status.node} and of the source are {skew:.0f} s apart"
+        yield Finding(summary, advice="Synchronize both with NTP")
+    yield from _member_findings(status.members)
+    others = [server for server in status.servers if server not in causes]
+    yield from _server_findings(others, is_protected=state == "protected")
+    yield from _binlog_findings(status)
+
+
+def _suspension_findings(status: Status) -> Iterator[Finding]:
+    if status.suspended and status.storage.low_on_space:
+        advice = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
+        yield Finding("cannot store new binlogs", "its disk is full or nearly full", advice, [status.node])
+    elif status.suspended:
+        yield Finding("cannot become leader", status.suspended, nodes=[status.node])
 
 
 def _foreign_archive_findings(status: Status) -> Iterator[Finding]:
@@ -187,8 +212,8 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     elif source.state == "stopped":
         yield Finding("replication from the source is stopped", advice="To resume, run `kingbus source start`")
     elif source.state != "connected" and source.error is None:
-        yield Finding(f"{name} has not responded yet")
-    elif source.cause == Cause.NO_SPACE:  # `_findings` reports this node's own disk
+        yield Finding(f"{name} has not responded yet", advice=_WAIT_ADVICE)
+    elif source.cause == Cause.NO_SPACE:  # `_suspension_findings` reports this node's own disk
         yield Finding(NO_SPACE, "" if status.suspended else str(source.error).removeprefix(f"{NO_SPACE}: "))
     elif source.state != "connected":
         summary = f"cannot replicate from {name}" if source.state == "refused" else f"{name} is unreachable"
@@ -210,18 +235,20 @@ def _source_findings(status: Status) -> Iterator[Finding]:
         advice = "If that is intended, run `kingbus source set --no-semi-sync`" if status.failover == "off" else ""
         yield Finding(f"the source {how}", "recent commits may exist only there", advice)
     elif source.lag_seconds is not None and source.lag_seconds > _MAX_SOURCE_LAG:
-        yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source")
+        advice = "This is normal after an outage or a huge transaction. Otherwise, check the nodes' disks and network"
+        yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source", advice=advice)
+
+
+def _protection_findings(status: Status) -> Iterator[Finding]:
     protected = status.protected
     if protected is not None and Reason.NOT_POLLED_YET in protected.reasons:
-        yield Finding("it is not known yet whether the source is protected", Reason.NOT_POLLED_YET)
+        yield Finding("it is not known yet whether the source is protected", Reason.NOT_POLLED_YET, _WAIT_ADVICE)
     elif protected is not None and protected.state == "unprotected":
         blocked = status.next_failover and status.next_failover.reason
         # The last one is no problem, and the others have findings of their own.
         reported = (Reason.COMMITS_WAIT, Reason.DISK_STUCK, blocked, Reason.WAS_PROTECTED)
         if reasons := [reason for reason in protected.reasons if reason not in reported]:
-            yield Finding("the source is not protected", "; ".join(reasons))
-    if (skew := abs(source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:
-        yield Finding(f"the clocks of {status.node} and of the source are {skew:.0f} s apart")
+            yield Finding("the source is not protected by lossless failover", "; ".join(reasons))
 
 
 def _with_next_failover(status: Status, findings: list[Finding]) -> list[Finding]:
@@ -239,11 +266,11 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
             continue
         name = f"the {'read replica' if server.reads_only else server.role} {server.server}"
         if server.state == "unknown":
-            yield Finding(f"{name} has not been polled yet")
+            yield Finding(f"{name} has not been polled yet", advice=_WAIT_ADVICE)
         elif server.state == "down":
             yield Finding(f"{name} is down", server.error, f"Start it, or {_RETIRE_ADVICE}")
         elif server.state == "refused":
-            advice = f"{describe_refill(server.server)}. Otherwise fix that, or {_RETIRE_ADVICE}"
+            advice = f"{describe_refill(server.server)}. Otherwise fix the error, or {_RETIRE_ADVICE}"
             yield Finding(f"{name} cannot be polled", server.error, advice)
         elif (rejoin := server.rejoin) is not None and not rejoin.state.is_closed and rejoin.reason:
             yield Finding(f"{name} {summarize_rejoin(rejoin)}", rejoin.reason, rejoin.advice)
@@ -259,9 +286,9 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
             yield Finding(f"{name} is not a replica", advice=advice)
         elif server.reads_only:
             if server.read_obstacle:
-                yield Finding(f"{name} takes no reads", f"it {server.read_obstacle}", f"Fix that, or {_RETIRE_ADVICE}")
-        elif server.obstacle and is_protected:  # or else the finding about protection comes first
-            yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", f"Fix that, or {_RETIRE_ADVICE}")
+                yield Finding(f"{name} takes no reads", f"it {server.read_obstacle}", _UNFIXABLE_ADVICE)
+        elif server.obstacle and is_protected:  # otherwise the finding about protection says it
+            yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", _UNFIXABLE_ADVICE)
         elif server.behind:
             yield Finding(f"{name} is more than {MAX_LAG:g} s behind", BEHIND, "Find what slows or blocks its applier")
 
@@ -275,7 +302,7 @@ def _source_advice(status: Status) -> str:
     if status.protected is not None and status.protected.state != "off":
         return f"To fail over, run {rewind_first(status.servers)}`kingbus source promote`"
     if (missing := status.source.missing_transactions) is not None:
-        return f"Save what it lacks with `{missing.save}`. `kingbus source show` lists the ways to continue"
+        return f"Save the missing transactions with `{missing.save}`. `kingbus source show` lists the next steps"
     return "If another server is the source now, run `kingbus source switch HOST:PORT`"
 
 
@@ -287,14 +314,16 @@ def _binlog_findings(status: Status) -> Iterator[Finding]:
         if archive.trouble:
             yield Finding("cannot archive binlogs", archive.trouble)
         elif (lag := archive.lag_seconds or 0.0) > _MAX_ARCHIVE_LAG:
-            yield Finding(f"the archive is {_duration(lag)} behind")
+            yield Finding(
+                f"the archive is {_duration(lag)} behind", advice="For the reason, run `kingbus archive status`"
+            )
         if archive.hole:
-            yield Finding("the archive has a gap", archive.hole, "A restore cannot cross it: take a new backup")
+            yield Finding("the archive has a gap", archive.hole, "A restore cannot replay past it: take a new backup")
     for reader in status.losing[:_MAX_LISTED]:
         yield Finding(
-            "a disconnected reader is about to lose binlogs",
-            f"those that {reader.id} (user {reader.user}) needs are purged in {_duration(reader.seconds)}",
-            "Reconnect it, or run `kingbus replicas forget ID`",
+            "a disconnected replica or CDC tool is about to lose binlogs",
+            f"the binlogs that {reader.id} (user {reader.user}) needs are purged in {_duration(reader.seconds)}",
+            "Reconnect it, or if it is gone permanently, run `kingbus replicas forget ID`",
         )
 
 
@@ -308,7 +337,7 @@ def _member_findings(members: Iterable[Member]) -> Iterator[Finding]:
     down = [member.name for member in known if not member.connected]
     voters = [member for member in known if member.role != "learner"]
     if len(voters) == 2 and not any(member.joining for member in known):
-        yield Finding("the cluster has two voters", "the loss of either stops it", "Add a third, or remove one")
+        yield Finding("the cluster has two voters", "the loss of either stops it", "Add a third node, or remove one")
     for cause, reason, advice in (
         (Slowness.DISK, "its syncs are slow", "Check its disk"),
         (Slowness.CPU, "it gets too little CPU time", "Check its CPU limit and its host's load"),
@@ -318,5 +347,5 @@ def _member_findings(members: Iterable[Member]) -> Iterator[Finding]:
     if not down:
         return
     spare = sum(member.connected for member in voters) - (len(voters) // 2 + 1)
-    left = "one more failure stops the cluster" if spare <= 0 else f"{spare} more may fail"
+    left = "one more failure stops the cluster" if spare <= 0 else f"the cluster survives losing {spare} more"
     yield Finding("unreachable", left, f"Start or replace {'it' if len(down) == 1 else 'them'}", down)

@@ -130,9 +130,11 @@ def merge_status(
     if leader_health is not None:
         reports[leader] = asdict(leader_health)
     elif leader in failed:
-        extra.append(Finding(f"leader {leader} is not responding, so the source's state is unknown"))
+        summary = f"leader {leader} is not responding, so the source's state is unknown"
+        extra.append(Finding(summary, advice="Check that node"))
     elif is_deposed:
-        extra.append(Finding(f"{leader} is no longer the leader, so the source's state is unknown"))
+        summary = f"{leader} is no longer the leader, so the source's state is unknown"
+        extra.append(Finding(summary, advice="Check again in a few seconds"))
     extra += _differing_failover({str(name): body.get("config") for name, body in answers.items()})
     if refused := [_describe(r) for r in replicas if isinstance(r, dict) and _is_refused(r)]:
         summary = "a replica was refused" if len(refused) == 1 else f"{len(refused)} replicas were refused"
@@ -151,7 +153,7 @@ def _differing_failover(configs: Mapping[str, object]) -> Iterator[Finding]:
         groups.setdefault(mode if mode == "off" else f"{mode} with {servers}", []).append(name)
     if len(groups) > 1 and min(config["age_seconds"] for config in known.values()) > _ROLLOUT:
         reason = "; ".join(f"{settings} on {', '.join(names)}" for settings, names in groups.items())
-        yield Finding("the nodes' failover settings differ", reason, "Give all nodes the same file")
+        yield Finding("the nodes' failover settings differ", reason, "Give all nodes the same source.failover settings")
 
 
 def _describe(replica: Mapping[str, object]) -> str:

@@ -60,7 +60,7 @@ class Outlook:
 def protection(seen: Observation, errors: Sequence[str]) -> Protection:
     """Return whether a source that is polled is protected. `errors`: those of the last round of reconciling."""
     if seen.metadata.awaits_source:
-        text = "there is no source until `kingbus source start` or a switch names one: see `kingbus status`"
+        text = "there is no source until `kingbus source start` or a source switch names one: see `kingbus status`"
         return Protection("unprotected", [text])
     if not seen.polls:
         return Protection("unprotected", [Reason.NOT_POLLED_YET])
@@ -78,7 +78,7 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
     elif not reasons:
         reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
     if not reasons and (writable := seen.metadata.writable) and writable.away:
-        reasons = [f"{seen.source} has been away, and applications are not routed to it yet"]
+        reasons = [f"{seen.source} was unavailable, and applications are not routed to it yet"]
     reasons += errors
     return Protection("unprotected" if reasons else "protected", reasons)
 

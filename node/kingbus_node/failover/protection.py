@@ -27,7 +27,7 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.suggestions import suggest
 
-WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON"
+WRITABLE: Final = "is writable, but is not the source: run SET GLOBAL read_only = ON there"
 """Writes to a candidate would be errant transactions, which block its promotion."""
 
 UNFINISHED: Final = (
@@ -40,8 +40,8 @@ class Reason(StrEnum):
 
     REPOINTING = "is being repointed to a working node"
     READS_ONLY = "is listed for reads only"
-    NOT_POLLED_YET = "this leader has not looked at the servers yet"
-    WAS_PROTECTED = "the log has all commits that clients saw before the source failed, so a failover loses none"
+    NOT_POLLED_YET = "the leader has not checked the database servers yet"
+    WAS_PROTECTED = "Kingbus has all commits that clients saw before the source failed, so a failover loses none"
     DISK_STUCK = "commits are waiting for the source's disk"
     COMMITS_WAIT = "commits are waiting on the source for an acknowledgement"
 
@@ -52,7 +52,7 @@ def why_no_failover(state: LogState) -> str | None:
         return None
     if (mode := state.metadata.gtid_mode) != GTIDS_ON:
         return f"failover needs GTIDs, and the source has gtid_mode = {mode}. {HOW_TO_TURN_GTIDS_ON}"
-    return "failover needs GTIDs, and the source's last transaction has none. Write one on the source"
+    return "failover needs GTIDs, and the source's last transaction has none. Commit any transaction on the source"
 
 
 def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, server_id: int) -> Iterator[str]:
@@ -71,7 +71,7 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
         yield "is not of the source's flavor: MySQL and MariaDB cannot replace each other"
         return
     if state.metadata.by_position:
-        yield "cannot be compared with the source without GTIDs"
+        yield ("cannot be compared with the source without GTIDs: see docs/tasks/turn-gtids-on.md")
         return
     if stranger := why_stranger(endpoint, status, state):
         yield stranger  # alone, because its remedy is also that of all other problems
@@ -137,8 +137,8 @@ def why_not_replica(endpoint: Address, status: PolledServer, state: LogState) ->
         return UNFINISHED
     if may_be_empty(status, state):
         return (
-            "may lack the source's data: it is not a replica, and neither has GTIDs to compare yet. If it is empty, "
-            f"fill it with {suggest('replicas add', endpoint)}"
+            "may lack the source's data: it is not a replica, and neither it nor the source has GTIDs to compare "
+            f"yet. If it is empty, fill it with {suggest('replicas add', endpoint)}"
         )
     former = source_identities(state).get(str(status.identity.server_id), status.identity.key)
     skips = f"has the same server_id {status.identity.server_id} as"
@@ -185,7 +185,10 @@ def why_starts_unfenced(endpoint: Address, status: PolledServer, state: LogState
     if status.starts_fenced or (status.starts_fenced is None and str(endpoint) in state.metadata.starts_fenced):
         return None
     verb = "may" if status.starts_fenced is None else "would"
-    return f"{verb} start unfenced after a crash: {START_FENCED_ADVICE[status.dialect.flavor]}"
+    return (
+        f"{verb} start unfenced after a crash, that is, open to applications: "
+        f"{START_FENCED_ADVICE[status.dialect.flavor]}"
+    )
 
 
 def _replication_problems(endpoint: Address, status: PolledServer, state: LogState, server_id: int) -> Iterator[str]:

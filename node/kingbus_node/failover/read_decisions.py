@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.dbserver.managed.upstream import Receiver
+from kingbus_node.dbserver.managed.upstream import STOPPED, Receiver
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation, may_change
 from kingbus_node.failover.protection import UNFINISHED, is_repointing, why_marked, why_not_replica
@@ -55,7 +55,7 @@ def why_no_reads(seen: Observation, endpoint: Address) -> str | None:
     if (status := poll.status) is None:
         return "has not been polled yet"
     if status.is_drained:
-        return "is drained"
+        return "is drained for shutdown, until it restarts"
     is_routed = seen.metadata.read_route.servers.get(str(endpoint)) == _identify(poll, status)
     if is_routed and promotion is not None and promotion.to == str(endpoint) and not status.access.is_fenced:
         return _why_behind(seen, poll)  # the promotion stops its replication, and no source could take its reads
@@ -82,9 +82,12 @@ def _why_untrusted(seen: Observation, endpoint: Address, status: PolledServer) -
     if status.unfinished or status.is_held:
         return UNFINISHED
     if status.dialect.flavor is not seen.state.flavor or seen.metadata.by_position:
-        return "cannot be compared with the log by GTIDs"
+        return "cannot be compared with the source by GTIDs: they are off, or one server is MySQL and the other MariaDB"
     if status.identity.key == source_identity(seen.state) or str(endpoint) in seen.metadata.skipped:
-        return "has run with the source's server_uuid or server_id"
+        return (
+            "has run with the source's server_uuid or server_id, so it may have skipped transactions: give it its "
+            "own, and rebuild it"
+        )
     if seen.errant_gtids(status):
         return "has errant transactions"
     return why_marked(endpoint, status) or seen.why_filtered(endpoint, status) or seen.why_doubted(endpoint, status)
@@ -97,13 +100,15 @@ def _why_not_replicating(seen: Observation, endpoint: Address, status: PolledSer
         return f"does not replicate normally: {upstream.lasting_problem}"
     # Kingbus stops a replica for a moment to move it to another node.
     if not (is_repointing(endpoint, seen.state) or seen.poll(endpoint).outdated):
-        if upstream.receiver in (Receiver.STOPPED, Receiver.REFUSED):
-            return "has stopped replicating"
+        if upstream.receiver is Receiver.STOPPED:
+            return STOPPED
+        if upstream.receiver is Receiver.REFUSED:
+            return "cannot log in to replicate: see Last_IO_Error in SHOW REPLICA STATUS there"
         if not seen.points_here(endpoint, upstream):
             return "does not replicate from this cluster"
     if status.access.is_fenced:
-        return "is fenced"
-    return None if status.access.is_read_only else "is writable"
+        return "is fenced (closed to applications)"
+    return None if status.access.is_read_only else ("is writable: run SET GLOBAL read_only = ON there")
 
 
 def _why_behind(seen: Observation, poll: LastPoll) -> str | None:
@@ -115,10 +120,10 @@ def _why_unproven(seen: Observation, endpoint: Address, status: PolledServer) ->
     """Return why a replica may not join the route, although it could stay there."""
     poll, limit = seen.poll(endpoint), seen.config.source.failover.max_read_lag / 2
     if poll.failed or poll.outdated:
-        return "awaits its next poll"
+        return "is waiting for Kingbus's next health check"
     is_connected = status.upstream is not None and status.upstream.receiver is Receiver.CONNECTED
     if not (is_connected and may_change(seen.config, seen.state, endpoint, status)):
-        return "is not connected to this cluster"
+        return "is not connected to this cluster: see SHOW REPLICA STATUS there"
     if poll.lag.at_most > limit:
-        return f"has not caught up to within {limit:g} s"
+        return f"has not caught up to within {limit:g} s of the source yet"
     return why_not_replica(endpoint, status, seen.state)

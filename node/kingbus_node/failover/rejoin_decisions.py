@@ -75,7 +75,9 @@ def decide_rejoin(seen: Observation, endpoint: Address, now: float) -> RejoinDec
     if str(endpoint) in seen.metadata.drained:  # `failover.drain` tries first
         return RejoinDecision(RejoinState.WAITING, "its drain has just ended")
     if status.is_held:
-        return RejoinDecision(RejoinState.WAITING, "a command is changing it", "If that was interrupted, run it again")
+        return RejoinDecision(
+            RejoinState.WAITING, "a Kingbus command is changing it", "If that was interrupted, run it again"
+        )
     return _attempt(seen, endpoint, status)
 
 
@@ -155,7 +157,7 @@ def why_not_clean(seen: Observation, endpoint: Address, status: PolledServer) ->
     may_be_wiped = not status.dialect.has_server_uuid and not status.gtids.executed
     lacks = why_not_replica(endpoint, status, seen.state) or seen.why_filtered(endpoint, status)
     if may_be_wiped or lacks or status.marks or str(endpoint) in seen.metadata.skipped:
-        return "it may lack data that replication would not bring"
+        return "it may lack data that replication cannot restore"
     return ""
 
 

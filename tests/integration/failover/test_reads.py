@@ -10,7 +10,7 @@ from integration.failover.test_drain import drain, session, wait_for_writes
 from integration.failover.test_reload import reload, write
 from support.commands import kingbus
 from support.failover.hook import run_hook
-from support.failover.testbed import MARIADB, MYSQL, CommandRefused
+from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command
 from support.servers.repeating import repeating
 from support.tools import haproxy
 
@@ -101,6 +101,24 @@ def test_reads_avoid_a_replica_that_is_behind_or_comes_back_empty(begin, pool, r
         reader.wait_for(None)
         assert not any(server.takes_reads for server in leader.local_status().servers)
     assert empty.port not in reader.reached
+
+
+def test_advice_fits_a_stopped_applier_and_a_read_replica(begin):
+    stage = begin(MARIADB, nodes=1)
+    replica = stage.servers[1]
+    name = stage.name(replica)
+
+    def wait_advice(problem):
+        text = f"{problem} has stopped replicating: check SHOW REPLICA STATUS there, and run START REPLICA"
+        wait_until(lambda: text in status(stage), 60, text, interval=0.5, found=lambda: status(stage))
+
+    replica.sql("STOP REPLICA SQL_THREAD")
+    wait_advice(f"no candidate can be promoted: {name}")
+    configure(stage, read_replicas=[name])
+    wait_advice(f"the read replica {name} takes no reads: it")
+    with pytest.raises(CommandRefused, match="is a read replica") as refusal:
+        send_command(stage.cluster.wait_leader(), "POST", "/v1/source/switch", {"endpoints": [name]})
+    assert "source promote" not in str(refusal.value)
 
 
 @pytest.mark.long

@@ -65,7 +65,7 @@ CASES: list[tuple[Status, str, str]] = [
     (
         replace(HEALTHY, protected=Protection("unprotected", [Reason.NOT_POLLED_YET])),
         "degraded",
-        f"it is not known yet whether the source is protected: {Reason.NOT_POLLED_YET}",
+        f"it is not known yet whether the source is protected: {Reason.NOT_POLLED_YET}. Check again in a few seconds",
     ),
     (replace(HEALTHY, certificate_ends=int(time.time()) + 15 * 86400), "healthy", "all is well"),
     (
@@ -114,7 +114,7 @@ CASES: list[tuple[Status, str, str]] = [
             members=[*THREE, replace(THREE[1], name="node-4"), replace(THREE[2], name="node-5", connected=False)],
         ),
         "degraded",
-        "node-5: unreachable: 1 more may fail. Start or replace it",
+        "node-5: unreachable: the cluster survives losing 1 more. Start or replace it",
     ),
     (
         replace(
@@ -134,7 +134,7 @@ CASES: list[tuple[Status, str, str]] = [
     (
         replace(HEALTHY, source=replace(REFUSED, state="connecting", error=None)),
         "degraded",
-        "the source db:3306 has not responded yet",
+        "the source db:3306 has not responded yet. Check again in a few seconds",
     ),
     (
         replace(HEALTHY, source=replace(STATUS.source, semi_sync=False, waits=False)),
@@ -147,12 +147,15 @@ CASES: list[tuple[Status, str, str]] = [
     (
         replace(HEALTHY, source=replace(STATUS.source, clock_ahead=-7200.4)),
         "degraded",
-        "the clocks of node-1 and of the source are 7200 s apart",
+        "the clocks of node-1 and of the source are 7200 s apart. Synchronize both with NTP",
     ),
     (
         replace(HEALTHY, source=replace(STATUS.source, lag_seconds=61.2)),
         "degraded",
-        "replication is 61 s behind the source",
+        (
+            "replication is 61 s behind the source. This is normal after an outage or a huge transaction. Otherwise, "
+            "check the nodes' disks and network"
+        ),
     ),
     (
         replace(
@@ -168,7 +171,7 @@ CASES: list[tuple[Status, str, str]] = [
     (
         replace(HEALTHY, members=THREE[:2]),
         "degraded",
-        "the cluster has two voters: the loss of either stops it. Add a third, or remove one",
+        "the cluster has two voters: the loss of either stops it. Add a third node, or remove one",
     ),
     (
         replace(
@@ -190,12 +193,12 @@ CASES: list[tuple[Status, str, str]] = [
     (
         replace(FOLLOWER, storage=replace(STATUS.storage, damaged=2)),
         "degraded",
-        "node-2: cannot repair 2 corrupt segments. See the node's log for the reason",
+        "node-2: cannot repair 2 corrupt segments of its stored binlogs. See the node's log for the reason",
     ),
     (
         replace(FOLLOWER, ready=False, copying=CopyProgress("node-1", 5, 10)),
         "degraded",
-        "node-2: copying the log from node-1",
+        "node-2: copying the log from node-1. Wait until it has caught up",
     ),
     (
         replace(FOLLOWER, ready=False, reasons=["it is behind"]),
@@ -231,7 +234,29 @@ def test_reasons_for_an_unprotected_source_are_one_finding_that_repeats_no_cause
     protected = Protection("unprotected", ["cannot poll db: timed out", "no candidate can be promoted"])
     source = replace(REFUSED, state="connecting", error="timed out")
     _, finding = assess(replace(HEALTHY, source=source, protected=protected)).findings
-    assert str(finding) == "the source is not protected: cannot poll db; no candidate can be promoted"
+    assert str(finding) == (
+        "the source is not protected by lossless failover: cannot poll db; no candidate can be promoted"
+    )
+
+
+@pytest.mark.parametrize(
+    ("others", "first"),
+    [
+        ([], "the candidate db2:3306 is down"),
+        ([ServerHealth("db3:3306", "candidate", "up")], "the source is not protected"),
+    ],
+)
+def test_dead_candidate_comes_first_if_it_is_why_the_source_is_unprotected(others, first):
+    servers = [ServerHealth("db2:3306", "candidate", "down", "timed out"), *others]
+    findings = assess(replace(HEALTHY, servers=servers, protected=Protection("unprotected", ["a reason"]))).findings
+    assert len(findings) == 2
+    assert findings[0].summary.startswith(first)
+
+
+def test_full_disk_comes_before_the_replication_that_it_stops():
+    source = replace(REFUSED, state="connecting", cause=Cause.NO_SPACE)
+    status = replace(HEALTHY, source=source, suspended="full", storage=replace(STATUS.storage, low_on_space=True))
+    assert [finding.summary for finding in assess(status).findings] == ["cannot store new binlogs", NO_SPACE]
 
 
 def test_cluster_is_not_healthy_if_only_followers_have_assessed_it():
@@ -241,7 +266,9 @@ def test_cluster_is_not_healthy_if_only_followers_have_assessed_it():
     )
     health = merge_status(local, "node-1", {"node-1": (200, deposed)}, [])["verdict"]
     assert health["state"] == "degraded"
-    assert health["text"] == "node-1 is no longer the leader, so the source's state is unknown"
+    assert health["text"] == (
+        "node-1 is no longer the leader, so the source's state is unknown. Check again in a few seconds"
+    )
 
 
 @pytest.mark.parametrize(

@@ -188,7 +188,10 @@ def test_health_is_degraded_without_the_leaders_report() -> None:
         unreached = [replace(one, admin=None) if one.name == "node-1" else one for one in members]
         cluster.nodes["node-2"].now = replace(cluster.nodes["node-2"].now, members=unreached)
         report = cluster.ask("node-2", "/v1/status").json["verdict"]
-        assert health(report) == ("degraded", "leader node-1 is not responding, so the source's state is unknown")
+        assert health(report) == (
+            "degraded",
+            "leader node-1 is not responding, so the source's state is unknown. Check that node",
+        )
         for reported in (Health("healthy", "all is well"), Health("degraded", "the source is away")):
             cluster.nodes["node-2"].health_of_leader = reported
             assert health(cluster.ask("node-2", "/v1/status").json["verdict"]) == (reported.state, reported.text)

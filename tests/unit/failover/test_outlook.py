@@ -161,7 +161,7 @@ def test_server_that_has_lost_its_disk_gets_one_command(poll):
 def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protects_the_source():
     made = observation({OTHER: replica_status(upstream=replace(UPSTREAM, problem="has stopped replication"))})
     (finding,) = assess(replace(STATUS, servers=server_health(made), protected=Protection("protected"))).findings
-    assert str(finding).startswith("the candidate db2:3306 cannot be promoted: it has stopped replication. Fix that")
+    assert str(finding).startswith("the candidate db2:3306 cannot be promoted: it has stopped replication. If you")
 
 
 def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():

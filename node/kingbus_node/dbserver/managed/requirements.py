@@ -28,6 +28,7 @@ SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
 JUDGED_VARIABLES: Final = ("replica_skip_errors", "replica_exec_mode", FLUSH_AT_COMMIT)
 """The variables that a poll judges, besides `Dialect.required_for_failover`."""
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
+_RESTORED: Final = "Kingbus corrects this setting once it is connected"
 
 
 class RunByOthers(Refused):
@@ -59,22 +60,28 @@ def semi_sync_risks(semi_sync: SemiSync) -> Iterator[str]:
         yield "has no semi-sync plugin"
         return
     if not semi_sync.is_enabled:
-        yield "has semi-sync off"
+        yield (f"has semi-sync off. {_RESTORED}")
     elif not semi_sync.is_active:
-        yield "has fallen back from semi-sync to asynchronous replication"
+        yield ("has fallen back from semi-sync to asynchronous replication, so commits do not wait for Kingbus")
     if semi_sync.timeout < MIN_SEMI_SYNC_TIMEOUT:
-        yield f"has a semi-sync timeout of only {semi_sync.timeout / 1000:g} s"
+        yield (
+            f"has a semi-sync timeout of only {semi_sync.timeout / 1000:g} s, after which commits stop waiting for "
+            f"Kingbus. {_RESTORED}"
+        )
     if semi_sync.wait_point != "AFTER_SYNC":
-        yield f"shows transactions before they are acknowledged (semi-sync's wait point is {semi_sync.wait_point})"
+        yield (
+            f"shows transactions before they are acknowledged (semi-sync's wait point is {semi_sync.wait_point}). "
+            f"{_RESTORED}"
+        )
     if not semi_sync.waits_without_replicas:
-        yield "skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF)"
+        yield (f"skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF). {_RESTORED}")
 
 
 def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSync, admin: Grants) -> Iterator[str]:
     """Yield the reasons why a server cannot be the source. `admin`: the privileges of the admin account."""
     for name in dialect.required_for_failover:
         if variables.get(name) != "ON":
-            yield f"has {name} off"
+            yield (f"has {name} off, but failover needs it on")
     if not dialect.can_be_managed:
         oldest = ".".join(map(str, dialect.oldest_managed))
         yield f"runs {dialect.product} {dialect.version_text}: expected {oldest} or newer"

@@ -11,6 +11,8 @@ from kingbus_node.dbserver.dialect import Options
 from kingbus_node.dbserver.facts.channels import CONNECTION_ERRORS, LOGIN_ERRORS, ChannelStatus
 from kingbus_node.util.addresses import Address
 
+STOPPED: Final = "has stopped replicating: check SHOW REPLICA STATUS there, and run START REPLICA"
+
 _SHORT_RETRIES: Final = 30
 """Seconds. A receiver that retries for less than this may give up before Kingbus has repointed it."""
 
@@ -98,14 +100,14 @@ def _receiver(channel: ChannelStatus, *, gives_up: bool) -> Receiver:
 def _problems(channels: Sequence[ChannelStatus]) -> Iterable[tuple[str, bool]]:
     """Yield each problem, and whether it would outlast a restart of replication at another node."""
     if len(channels) > 1:
-        yield f"replicates from {len(channels)} sources", True
+        yield (f"replicates from {len(channels)} sources instead of only this cluster"), True
     for channel in channels:
         if channel.receiver_error.text:
             yield channel.receiver_error.text, False
         if channel.applier_error.text:
             yield channel.applier_error.text, True
         if not (channel.receiving and channel.applying):
-            yield "has stopped replicating", False
+            yield STOPPED, False
         if channel.delay:
             yield f"is a delayed replica (SQL_Delay is {channel.delay} s)", True
         if channel.filters:
