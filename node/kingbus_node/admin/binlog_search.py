@@ -377,7 +377,10 @@ def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:
     if found is None:
         oldest = reader.oldest_file()
         left = "" if oldest is None else f": the oldest file is {oldest.name}"
-        raise _not_found(f"{wanted} was executed, but is in none of the remaining binlog files{left}")
+        raise _not_found(
+            f"{wanted} was executed, but is in none of the remaining binlog files{left}: it was purged, or is older "
+            "than the cluster's first binlog"
+        )
     return found.position
 
 

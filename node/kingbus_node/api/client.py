@@ -254,7 +254,7 @@ class AdminClient(AdminConnection):
                 case _:
                     report = self.last_json = line
         if report is None:
-            raise AdminError(f"{self.url}: the response was cut short")
+            raise AdminError(f"{self.url}: the response was cut short. Try again")
         return self._typed(verification.Report, report)
 
     def repair(self, segment: str, seconds: float) -> RepairResult:

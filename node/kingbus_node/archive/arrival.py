@@ -82,7 +82,7 @@ def _transactions(entry: Entry, end: int) -> Iterator[tuple[bytes, int]]:
 
 def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, bytes]:
     if (found := catalog.entries(index)) is None:
-        raise ObjectError(f"no object holds entry {index}")
+        raise ObjectError(f"no object holds entry {index}, so the archive is incomplete: run `kingbus archive verify`")
     return found
 
 

@@ -139,9 +139,12 @@ class ArchiveCache:
             return
         found = self.catalog.entries(first)
         if found is None:
-            raise ObjectError(f"the object that held entry {first} was deleted")
+            raise ObjectError(
+                f"the object that held entry {first} was deleted from the archive, by a prune or by a lifecycle rule "
+                "of the bucket"
+            )
         if not self._free_space(2 * found[0].size):
-            raise RetryLaterError("not enough free disk space to download them")
+            raise RetryLaterError("not enough free disk space to download the archived binlogs")
         unpack(self.directory, *found)
 
     def evict_for_log(self) -> None:

@@ -144,7 +144,10 @@ class Keys:
         key = self._keys.get(key_id)
         if key is None:
             unset = "" if self._keys else ", which is not set"
-            raise KeysError(f"{name} is encrypted with a key that is not in archive.encryption.key_file{unset}")
+            raise KeysError(
+                f"{name} is encrypted with a key that is not in archive.encryption.key_file{unset}. Add the key with "
+                "which it was written to that file"
+            )
         try:
             return key.decrypt(data[:_NONCE], data[_NONCE:], f"{name}/{part}".encode())
         except (InvalidTag, ValueError):

@@ -210,7 +210,10 @@ class Uploader:
         self._behind_since = None
         self._segments.refresh()
         if obj.last >= self._segments.oldest and not self._matches_log(obj):
-            raise ConflictError(f"{self._catalog.bucket.url} holds binlogs that differ from this log")
+            raise ConflictError(
+                f"{self._catalog.bucket.url} holds binlogs that differ from this log, so another cluster may be "
+                "writing there. Give each cluster its own archive.url"
+            )
         self.newest = obj
         return self._state_before(obj.last + 1)
 

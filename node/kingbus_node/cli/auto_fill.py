@@ -29,7 +29,9 @@ def main(job: JobOptions, server: Address, login: Path, user: str, password_file
     """Fill a listed server if it is empty."""
     with job.running(server, again="The next attempt continues") as context:
         if job.config is None or (settings := configured_source(job.config)) is None:
-            raise click.ClickException(f"{job.config} has no valid `source` section")
+            raise click.ClickException(
+                f"{job.config} has no valid `source` section: expected the nodes' configuration file"
+            )
         added = fill_empty_server(context, FillRequest(server, settings, login, read_account(user, password_file, "")))
     for line in () if added.report is None else added.report.lines():
         click.echo(printable(line))

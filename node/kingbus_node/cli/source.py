@@ -15,7 +15,7 @@ from kingbus_node.api.source import SourceDetails
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
 from kingbus_node.cli.options import all_of
-from kingbus_node.cli.output import Format, Report, numbered, output_option, seconds, show, text
+from kingbus_node.cli.output import Format, Report, numbered, output_option, printable, seconds, show, text
 from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
@@ -202,7 +202,8 @@ def stop_source(client: AdminClient) -> None:
     before = client.status().source
     client.stop_source()
     if before.semi_sync and before.waits:
-        click.echo("Warning: the source uses semi-sync, so its commits may wait until `kingbus source start`", err=True)
+        warning = "Warning: the source uses semi-sync, so its commits may wait until `kingbus source start`"
+        click.echo(printable(warning), err=True)
 
 
 @source.command("start")

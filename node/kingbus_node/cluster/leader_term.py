@@ -231,7 +231,10 @@ class LeaderTerm:
             self._await_change(version, retry_until if isinstance(index, QuorumLossError) else deadline, index)
             version = self._terms.version
         if not self.wait_committed(index, deadline):
-            raise DeadlineError("the membership change was not committed in time; it may still take effect")
+            raise DeadlineError(
+                "the membership change was not committed in time; it may still take effect. Check with `kingbus "
+                "members list`"
+            )
 
     def _await_change(self, version: int, deadline: float, refusal: ChangeRefusedError) -> None:
         """Wait until a refused change is worth retrying. Raise an error at `deadline`."""

@@ -59,7 +59,7 @@ class Membership:
                 "reach it at another address) and restart it"
             )
         if address == self._loop.address:
-            raise ChangeRefusedError(f"{address} is this node's own address")
+            raise ChangeRefusedError(f"{address} is this node's own address. Give the Raft address of the node to add")
         until = min(deadline, time.monotonic() + PROBE_SECONDS)
         try:
             hello = self._transport.fetch_greeting(address, until)
@@ -100,7 +100,9 @@ class Membership:
 
         chosen_name = self._table.name_of(self._loop.call(lambda raft: raft.transfer(address, time.monotonic())))
         if not terms.wait(is_settled, deadline):
-            raise DeadlineError(f"leadership transfer to {chosen_name} timed out; it may still complete")
+            raise DeadlineError(
+                f"leadership transfer to {chosen_name} timed out; it may still complete. Check with `kingbus status`"
+            )
         leader = self._table.leader
         if not leader_term.ended or leader is None:
             raise ChangeRefusedError(f"leadership transfer to {chosen_name} failed")

@@ -140,10 +140,7 @@ class Observation:
         """Describe what replacing the source now could lose; None if all commits that clients saw are safe."""
         status = self.poll(self.source).current
         if status is not None and status.binlog_filters:
-            return (
-                f"{self.source} {FILTERED}: the filtered writes are on no other server. Remove binlog_do_db and "
-                "binlog_ignore_db"
-            )
+            return f"{self.source} {FILTERED}: the filtered writes are on no other server"
         if self.is_protected or (status is not None and not self.is_stalled and not self.why_not_source()):
             return None  # it is up and will be made read-only first, or all its visible commits are in the log
         return self.describe_loss()

@@ -178,7 +178,10 @@ def _verify_replicating(
             why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"
             raise CommandRejected(f"{endpoint} does not replicate: {why}. Correct that and try again")
         if not topology.observe().is_this_cluster(upstream):
-            raise CommandRejected(f"{endpoint} replicates from {upstream.address}, which is not this cluster")
+            raise CommandRejected(
+                f"{endpoint} replicates from {upstream.address}, which is not this cluster. Check the server's "
+                "replication source"
+            )
         has_caught_up = log_gtids is None or not unapplied_gtids(status, log_gtids)
         if watched >= (_MIN_WATCH if has_caught_up else _MAX_WATCH):
             return status

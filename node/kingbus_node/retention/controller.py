@@ -306,7 +306,10 @@ class RetentionController(Background):
         while not leader_term.wait_committed(index, min(deadline, time.monotonic() + 1)):
             if time.monotonic() < deadline and not self._stopping.is_set():
                 continue
-            raise PurgeUnfinishedError(f"the purge up to {plan.oldest.name} was not committed within {_TIMEOUT:g} s")
+            raise PurgeUnfinishedError(
+                f"the purge up to {plan.oldest.name} was not committed within {_TIMEOUT:g} s: check that the cluster "
+                "has a quorum"
+            )
 
     def _run(self) -> None:
         last_error, queried = "", time.monotonic()

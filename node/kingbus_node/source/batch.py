@@ -386,7 +386,9 @@ class Batcher:
     def _repeat(self, block: FrameEvents, low: int, high: int, end_pos: int) -> None:
         events = block.events
         if self._repeated is None and np.isin(events.type[low:high], GTID_EVENTS).any():
-            raise self._diverged("the source sends new transactions at positions where the log has others")
+            raise self._diverged(
+                "the source sends new transactions at binlog positions where Kingbus has stored different ones"
+            )
         self._compare(block.buffer[block.start_of(low) : block.start_of(high)])
         acked = block.last_ack_packet(block.packet_of(low), block.packet_of(high)) is not None
         if block.is_partial(high):

@@ -89,7 +89,10 @@ def refuse_drifted_member(log: Log, info: SourceInfo, dumps: ExtraDumps) -> None
     source = log.state.metadata.source
     same_cluster = info.group is not None and info.group.name == source.group and newest.file_id >= source.since_file
     if not newest.signature.matches(theirs, same_cluster=same_cluster):
-        raise _drifted(f"its {newest.gtid} is another transaction than the log's", newest.gtid)
+        raise _drifted(
+            f"its {newest.gtid} is a different transaction from the one that Kingbus has stored under that GTID",
+            newest.gtid,
+        )
 
 
 def _read_newest(log: Log) -> _NewestTransaction | None:

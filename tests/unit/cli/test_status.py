@@ -73,7 +73,7 @@ def test_rows_keep_the_reasons_that_are_not_listed_above():
     now = replace(STATUS, protected=protected, suspended="its disk is full: 3 MiB are free")
     with serving(FakeNode(now)) as server:
         rows = [" ".join(line.split()) for line in run(f"http://{server.address}", "status")[1].splitlines()]
-    assert ("Problem 1 the source is not protected by lossless failover: db2 is behind") in rows
+    assert "Problem 1 the source is not protected by lossless failover: db2 is behind" in rows
     assert "Protected no" in rows
     assert not any(row.startswith("Cannot lead") for row in rows)
     assert sum(row.count("its disk is full") for row in rows) == 1

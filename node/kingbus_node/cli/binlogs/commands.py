@@ -65,8 +65,10 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     show(client.last_json, form, _binlogs_report(files))
     if unknown := sum(file.archived and file.last_time is None for file in files):
         click.echo(
-            f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
-            "background; run this again. If they stay unknown, run `kingbus archive verify`.",
+            printable(
+                f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
+                "background; run this again. If they stay unknown, run `kingbus archive verify`."
+            ),
             err=True,
         )
 

@@ -126,7 +126,7 @@ class ManagedServer(ABC):
         except QueryError as error:
             if error.code != _ER_WRONG_VALUE_FOR_VAR or not read_drained(self._server):
                 raise
-        raise ServerDrained("the server is drained")
+        raise ServerDrained("the server is drained for shutdown, and stays closed to applications until it restarts")
 
     def _set_semi_sync(self, deadline: float | None, values: Mapping[str, str]) -> None:
         old = self._has_old_plugin()

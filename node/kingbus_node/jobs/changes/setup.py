@@ -133,7 +133,8 @@ def _find_source(request: SetupRequest, *, has_remote: bool) -> tuple[str, Share
     version, shared = _take_prepared(request.directory, request.port)
     if shared.source_is_loopback and has_remote:
         raise SetupError(
-            f"{request.directory / CONFIGURATION} names a server by a loopback address, which other hosts cannot reach"
+            f"{request.directory / CONFIGURATION} names a server by a loopback address, which other hosts cannot "
+            "reach. Use an address that all nodes can reach"
         )
     return version, shared
 

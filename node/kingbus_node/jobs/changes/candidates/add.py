@@ -190,8 +190,8 @@ class _Addition:
             raise OperationError(f"the cluster has no source yet. {self._client.archive().choices}", Reason.BUSY)
         if self._server == cluster.source:  # `prepare` knows it under any other name
             raise OperationError(
-                f"{self._server} is the source. Name a replica or an empty server. If the source has lost its data, "
-                "run `kingbus source promote` first",
+                f"{self._server} is the source. Name a replica or an empty server as the candidate. If the source has "
+                "lost its data, run `kingbus source promote` first",
                 Reason.IN_USE,
             )
         with self._session(Job.INSPECT, self._observer) as session:

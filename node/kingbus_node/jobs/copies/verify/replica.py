@@ -90,7 +90,10 @@ class _ReplicaCheck:
                 on_wait=self._sessions[0].keep_alive,
             )
             if self._unmatched and not verdict.differences:
-                raise OperationError(f"--table {min(self._unmatched)} matches no table that is replicated")
+                raise OperationError(
+                    f"--table {min(self._unmatched)} matches no table that is replicated. Check the pattern, which "
+                    "has the form DATABASE.TABLE"
+                )
             if verdict.outcome is Outcome.EQUAL:
                 self._finish_marks(scope)
             if cluster is not None and request.against in (None, cluster.source):
