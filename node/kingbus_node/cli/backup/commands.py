@@ -15,4 +15,4 @@ from kingbus_node.cli.backup.verify import verify
 
 @click.group(commands=[create, delete, fetch, list_, prune, scheduled, verify])
 def backup() -> None:
-    """Store backups of a server in the archive, for point-in-time recovery."""
+    """Take, list, verify and delete database backups in the archive, for point-in-time recovery."""

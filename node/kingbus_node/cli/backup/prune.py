@@ -21,7 +21,10 @@ prune_options = all_of(
         "--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep."
     ),
     click.option(
-        "--binlogs", is_flag=True, help="Also delete the archived binlogs that no kept backup and no reader needs."
+        "--binlogs",
+        is_flag=True,
+        help="Also delete the archived binlogs that are needed neither by a remaining backup nor by a replica or CDC "
+        "tool.",
     ),
 )
 

@@ -11,29 +11,33 @@ HELP: Final = """\
 commands:
   status                    show the cluster's health, members, source and replicas
   replicas list             list the replicas; also: kill, forget
-  replicas add HOST:PORT  * fill an empty server, and point it at the cluster's Service
+  replicas add HOST:PORT  * copy the data to an empty server, and make it replicate from the cluster's Service
   replicas verify HOST    * compare a replica's data with the source's
-  backup list               list the backups, and the times that they restore
+  backup list               list the backups, and the time range that each can restore
   backup create           * back up a server into the archive; also: verify, prune, delete, and `archive verify`
   restore --into HOST     * restore a server, or with --table some tables
   candidates add HOST:PORT  make a server a failover candidate, and update the BinlogCluster; also: retire
   candidates verify       * compare each candidate's data with the source's, and mark those that differ
-  failover off              turn automatic failover off, and update the BinlogCluster
+  failover off              turn failover off, and update the BinlogCluster
+  failover status           an alias of `source primary`; also: promote, drain, rejoin
   users add NAME            add a user, and update the BinlogCluster and its Secret; see `users --help`
   passwords rotate --all    change the passwords on the servers and in the Secrets
   binlogs search            find a transaction; * with --from-archive
-  binlogs undo GTID         take a transaction back on the source; * with --spare, or if the nodes have purged it
+  binlogs undo GTID         undo a transaction on the source; * with --spare, or if the nodes have purged it
   leader show               show the leader; also: transfer [POD]
   source show               show the source; also: stop, start
+  source primary            show which server takes writes, and which candidates can be promoted
+  source promote [HOST]     switch over or fail over to a candidate
   source prepare HOST:PORT  prepare the servers, and write the Secrets and the BinlogCluster that -c names
   source drain HOST:PORT    switch over and fence a server before it stops; --print kubernetes gives a preStop hook
   source rejoin HOST:PORT   make a former source a replica; * with --rewind or --rebuild
   source switch HOST:PORT   replicate from another server, and update the BinlogCluster
-  verify                    check the log of every pod, or of --pod, for corruption
+  verify                    check the binlogs stored on every pod, or on --pod, for corruption
   logs                      print the pods' logs; takes the options of `kubectl logs`: -f, --since=1h, --previous
   binlogs, gtid, members    these and other node commands work as in `kingbus`; see COMMAND --help
 
-* runs as a Job, as does the fill of `candidates add`. It goes on without you; run the command again to follow it.
+* runs as a Kubernetes Job, as does the data copy of `candidates add`. A Job keeps running if you disconnect.
+  To follow its output again, repeat the command.
 """
 
 _RUN_LOCALLY: Final = "this command does not apply to a BinlogCluster; run `kingbus {}` locally"
