@@ -46,7 +46,8 @@ from kingbus_node.jobs.recovery.restore.caveats import binlog_filter_warnings, f
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.kept_mistakes import KeptMistakes, find_kept_mistakes
 from kingbus_node.jobs.recovery.restore.listener import Listener
-from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestorePlanner, RestoreRequest
+from kingbus_node.jobs.recovery.restore.plan import RestorePlan, RestoreRequest
+from kingbus_node.jobs.recovery.restore.planner import RestorePlanner
 from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.replay import Replay
 from kingbus_node.jobs.recovery.restore.scheduled_events import disable_events, read_events, restore_events

@@ -1,0 +1,187 @@
+"""Inspect the server that a restore writes to, and refuse it if it is in use or has data that must not be lost."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
+from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
+from kingbus_node.archive.format import ObjectError
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.dba.databases import is_empty
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.position import anonymous_binlog, read_position
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.jobs.copies.clone import bounds_problem
+from kingbus_node.jobs.copies.fill import Phase
+from kingbus_node.jobs.copies.journal import Command
+from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use, resolve
+from kingbus_node.jobs.recovery.restore.cloned import CloneNote
+from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP
+from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
+from kingbus_node.jobs.recovery.restore.record import RestoreJournal
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.serve.dump.mysql_start import writer_uuids
+from kingbus_node.source.abandoned import with_abandoned
+
+
+class Destination:
+    """The state of one server, read once. Methods raise OperationError, ServerError and StoreError."""
+
+    def __init__(
+        self, restore: Restore, session: DbaSession, request: RestoreRequest, note: CloneNote | None = None
+    ) -> None:
+        """`note`: that of a clone which this run has just made."""
+        self._restore, self._session, self._request = restore, session, request
+        self._name = str(session.address)
+        self.variables = session.variables()
+        self.identity = ServerIdentity.of(self.variables)
+        self.journal = RestoreJournal.read(session, Command.RESTORE)
+        if self.journal is not None and self.journal.server_id not in ("", self.variables["server_id"]):
+            # It has restarted, and so has its own settings again.
+            self.journal = replace(self.journal, server_id="", settings={}, filters={})
+        self.note = note or CloneNote.read(session)
+        if self.note is not None:
+            self.journal = self._journal_of_clone(self.note)
+
+    def _journal_of_clone(self, note: CloneNote) -> RestoreJournal:
+        """Return the journal that a clone has deleted. The GTIDs were reset before it began, so any are the copy's."""
+        journal = note.as_journal()
+        if self.journal is not None:
+            journal.server_id, journal.settings = self.journal.server_id, self.journal.settings | journal.settings
+        if self.is_clone_of(note.backup):
+            journal.phase, journal.start = Phase.LOADED, str(self.position())
+        return journal
+
+    def find_clone(self, backup_id: str) -> Backup | None:
+        catalog = self._restore.catalog
+        try:
+            backup = BackupStore(catalog.bucket, catalog.keys).get(backup_id)
+        except (NoObjectError, ColdObjectError, ObjectError):
+            return None
+        return backup if backup.kind is BackupKind.CLONE else None
+
+    def is_clone_of(self, backup_id: str) -> bool:
+        backup = self.find_clone(backup_id)
+        return backup is not None and not bounds_problem(backup, self._session, self._restore.state)
+
+    def position(self) -> ExecutedSet:
+        """Return the GTIDs that describe the server's data."""
+        if self.note is not None:
+            return with_abandoned(read_position(self._session), self._restore.state)
+        if not self._session.dialect.has_separate_position:
+            return read_position(self._session)
+        gtids = read_gtids(self._session)
+        position = gtids.applied
+        if not _unapplied(gtids):
+            return position
+        logged = MariadbState.parse(str(gtids.executed))  # the newest of each domain
+        if position:
+            raise OperationError(
+                f"the gtid_slave_pos of {self._name}, {position}, is behind its own binlog, {logged}. On a copy of a "
+                "source's files, run SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; after loading a dump, RESET MASTER",
+                Reason.POSITION,
+            )
+        return logged  # a copy of a source's files
+
+    def refuse_if_in_use(self, allowed: Use) -> None:
+        """Refuse a server that is in use. A cluster that awaits its source does not use the servers that it lists."""
+        own, request = resolve(self._session.address), self._request
+        if any(own & resolve(address) for address in request.managed) and request.awaits_source():
+            allowed |= Use.LISTED | Use.FENCED
+        refuse_if_in_use(self._session, self.variables, request.managed, allowed)
+
+    def refuse_source(self, end: ExecutedSet) -> None:
+        """Refuse a source that nobody is reading from, or a copy that cannot be told from one."""
+        session, own = self._session, self.identity.name
+        if session.dialect.has_server_uuid:
+            if own in writer_uuids(self._restore.state):
+                raise OperationError(
+                    f"{self._name} is a source, or has its server_uuid {own}. Use a new server, or if this one is a "
+                    "copy, delete its auto.cnf and restart it",
+                    Reason.IN_USE,
+                )
+        elif self.journal is None and own in end.writers() and _unapplied(read_gtids(session)).written_by(own):
+            raise OperationError(
+                f"{self._name} is a source, or has written under its server_id {own}. Use a new server, or if this "
+                "one is a copy, give it another server_id",
+                Reason.IN_USE,
+            )
+
+    def refuse_own_writes(self, end: ExecutedSet) -> None:
+        """Refuse a server with transactions that no source had."""
+        session, dialect = self._session, self._session.dialect
+        position = read_position(session)
+        own: ExecutedSet
+        if dialect.has_separate_position:
+            # What it has replayed beyond the target is not its own, and shows in its position.
+            replayed = position.writers() | end.writers()
+            logged = MariadbState.expect(read_gtids(session).executed)
+            own = MariadbState(gtid for gtid in logged if str(gtid.server) not in replayed)
+        else:
+            own = position.written_by(self.identity.name)
+        found = str(own)
+        if not own and position and (binlog := anonymous_binlog(session)):
+            found = f"they are in {binlog}, without GTIDs"  # as after a restore that has put gtid_mode back to OFF
+        if not found:
+            return
+        advice = dialect.reset_binlogs
+        if not dialect.has_separate_position:  # the reset deletes the position too
+            advice += f"; SET GLOBAL {dialect.position_variable} = '{position.beyond(own)}'"
+        raise OperationError(
+            f"{self._name} has transactions that the source did not have at the target: {found}. Use an empty "
+            f"server, or if they only set the server up or loaded the backup, run: {advice}",
+            Reason.POSITION,
+        )
+
+    def refuse_writes_since_load(self, end: ExecutedSet) -> None:
+        assert self.journal is not None
+        if not self.journal.position and self.journal.phase is not Phase.LOADING:
+            self.refuse_own_writes(end)
+
+    def check_spare(self, end: ExecutedSet) -> None:
+        """Refuse to empty a server, unless it has only what a test of a backup or an undo has loaded."""
+        journal = self.journal
+        if journal is None:
+            if not is_empty(self._session):
+                command = "backup verify" if self._request.onward is None else "binlogs undo"
+                raise OperationError(
+                    f"{self._name} has data that `kingbus {command}` did not load. Use an empty server",
+                    Reason.NOT_EMPTY,
+                )
+        elif not journal.spare:
+            raise OperationError(
+                f"`kingbus restore --into` has not finished on {self._name}. Use another server", Reason.UNFINISHED
+            )
+        elif self._request.backup == NO_BACKUP:
+            raise OperationError(
+                f"{self._name} has only what `kingbus backup verify` has left. Load a backup", Reason.BACKUP
+            )
+        else:
+            self.refuse_writes_since_load(end)
+
+    def check_journal_for_tables(self, end: ExecutedSet) -> None:
+        if self.journal is None:
+            return
+        if not self.journal.tables:  # its accounts may be half replaced
+            command = "`kingbus backup verify`" if self.journal.spare else "an unfinished restore of the whole server"
+            raise OperationError(
+                f"{self._name} has what {command} has left. For --table, use another server", Reason.UNFINISHED
+            )
+        self.refuse_writes_since_load(end)
+
+    def refuse_partial_backup(self) -> None:
+        """Refuse to replay on half a backup."""
+        assert self.journal is not None
+        if self._request.backup == NO_BACKUP:
+            raise OperationError(
+                f"{self._name} has only a part of backup {self.journal.backup}. Load a backup", Reason.BACKUP
+            )
+
+
+def _unapplied(gtids: ServerGtids) -> MariadbState:
+    """Return the last GTIDs of a MariaDB server's binlog that it has not applied as a replica."""
+    return MariadbState(gtid for gtid in MariadbState.expect(gtids.executed) if not gtids.applied.reaches(gtid))

@@ -1,0 +1,134 @@
+"""Find the GTIDs from which a replay continues on a server that has data, or refuse to continue there."""
+
+from __future__ import annotations
+
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
+from kingbus_node.cluster.filtered_replicas import find_filtered
+from kingbus_node.dbserver.comparison.compare import compare, has_reached
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.events import list_events
+from kingbus_node.dbserver.facts.sessions import read_application_users
+from kingbus_node.dbserver.facts.variables import read_status
+from kingbus_node.jobs.copies.fill import Phase
+from kingbus_node.jobs.copies.history import History, check_archive_history
+from kingbus_node.jobs.copies.skipped import skipped_earlier
+from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP
+from kingbus_node.jobs.recovery.restore.destination import Destination
+from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
+from kingbus_node.jobs.recovery.restore.record import RestoreJournal
+from kingbus_node.jobs.recovery.restore.schema_changes import schema_changes
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start, has_gtid, has_passed
+
+
+class ExistingData:
+    """The data that a server already has. Methods raise OperationError, ServerError and StoreError."""
+
+    def __init__(self, restore: Restore, session: DbaSession, request: RestoreRequest, server: Destination) -> None:
+        self._restore, self._session, self._request, self._server = restore, session, request, server
+        self._name = str(session.address)
+
+    def start_of_user_data(self, skipped: list[str], end: ExecutedSet) -> ReplayStart:
+        start = self._start_by_gtid(skipped)
+        wanted = self._request.backup or NO_BACKUP
+        # On a server that ignores persisted settings, a run that is killed during the restart leaves only the clone.
+        if wanted != NO_BACKUP and not has_reached(start.position, end) and not self._server.is_clone_of(wanted):
+            raise OperationError(
+                f"{self._name} has data, so no backup is loaded into it. Use an empty server, or to replay from its "
+                "own GTIDs, leave out --backup",
+                Reason.NOT_EMPTY,
+            )
+        if self._server.journal is None:
+            self._refuse_stranger(start.position, end)
+        return start
+
+    def _refuse_stranger(self, position: ExecutedSet, end: ExecutedSet) -> None:
+        """Refuse a server whose GTIDs fit, but whose data is that of another cluster, or may be and is in use."""
+        session, restore = self._session, self._restore
+        history = check_archive_history(restore.catalog, restore.state, session.login, session.address)
+        if (history is History.PROVEN and position) or has_reached(position, end):
+            return
+        if users := read_application_users(session):
+            raise OperationError(
+                f"{self._name} is in use by {', '.join(users)}, and nothing proves that its data is from this "
+                "archive's source. Check --into, or if it is the right server, disconnect those clients",
+                Reason.IN_USE,
+            )
+
+    def resumed_by_gtid(self, skipped: list[str]) -> ReplayStart | None:
+        """Return where an unfinished replay continues, or None if it has to start over, as for an earlier target."""
+        try:
+            return self._start_by_gtid(skipped)
+        except OperationError:
+            return None
+
+    def _start_by_gtid(self, skipped: list[str]) -> ReplayStart:
+        session, journal = self._session, self._server.journal
+        position = self._server.position()
+        if not position and journal is None and self._request.backup != NO_BACKUP:
+            variable = session.dialect.position_variable
+            raise OperationError(
+                f"{self._name} has data but no GTIDs. Use an empty server, or set {variable} to the GTIDs of the "
+                "backup that it has. If that backup has none, add --backup none",
+                Reason.NOT_EMPTY,
+            )
+        if (
+            journal is None
+            and position
+            and (found := find_filtered(self._restore.state.metadata, self._server.identity.key))
+        ):
+            raise OperationError(
+                f"{self._name} was a filtered replica of the user {found.user}, so it lacks rows. Use an empty server, "
+                f"or if its data was replaced since, give it another {session.dialect.identity_variable}",
+                Reason.FILTERED,
+            )
+        if beyond := compare(position, self._restore.state).errant():
+            raise OperationError(
+                f"{self._name} has {beyond}, which the source did not have at the target, and a replay cannot go "
+                "back. Use an empty server, or one with an older backup",
+                Reason.POSITION,
+            )
+        start = find_replay_start(self._restore, position, self._name, skipped)
+        recorded = set(journal.skipped if journal else ())
+        for gtid in sorted(recorded.symmetric_difference(skipped) - (skipped_earlier(session) - recorded)):
+            is_known = has_gtid(self._restore.state.executed or position, gtid)
+            if is_known and has_passed(self._restore, start.position, gtid):
+                has = f"already has {gtid}, so it cannot be left out" if gtid in skipped else f"has left out {gtid}"
+                raise OperationError(f"{self._name} {has}. Start again on an empty server", Reason.SKIP)
+        self._refuse_event_runs()
+        if journal is not None and journal.phase is Phase.REPLAYING and not journal.server_id:
+            self._refuse_after_restart(journal, start)
+        return start
+
+    def _refuse_event_runs(self) -> None:
+        if self._server.variables.get("event_scheduler") != "ON":
+            return
+        uptime = int(read_status(self._session, ["uptime"])["uptime"])
+        started = f"UTC_TIMESTAMP() - INTERVAL {uptime + 1} SECOND"
+        if ran := list_events(self._session, f"CONVERT_TZ(LAST_EXECUTED, TIME_ZONE, '+00:00') >= {started}"):
+            raise OperationError(
+                f"{self._name} has run the scheduled event {ran[0].name}, whose writes the replay would repeat. Load "
+                "the backup again, with event_scheduler=OFF",
+                Reason.POSITION,
+            )
+
+    def _refuse_after_restart(self, journal: RestoreJournal, start: ReplayStart) -> None:
+        """Refuse a server whose restart during the replay may have changed its data."""
+        problem = ""
+        if journal.fragile and self._session.dialect.keeps_relay_logs:
+            problem = "may have applied its relay log under its own filters or settings"
+        elif self._creates_temporary_tables(journal, start):
+            problem = "may have lost temporary tables"
+        if problem:
+            raise OperationError(
+                f"{self._name} restarted during the replay, and {problem}. Start again from the backup", Reason.POSITION
+            )
+
+    def _creates_temporary_tables(self, journal: RestoreJournal, start: ReplayStart) -> bool:
+        began = find_replay_start(
+            self._restore, executed_from_json(start.position.flavor, journal.start), self._name, journal.skipped
+        )
+        with self._restore.open_reader() as reader:
+            changes = schema_changes(reader, began.file.start_index, self._session.tick)
+            return any(change.is_temporary for change in changes)

@@ -1,0 +1,47 @@
+"""Check the transactions that ``restore --skip-gtid`` names."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.recovery.restore.served_log import Restore
+from kingbus_node.jobs.recovery.restore.start import has_gtid, locate
+
+
+def gtids_to_skip(restore: Restore, session: DbaSession, typed: Sequence[str], end: ExecutedSet) -> list[str]:
+    """Return the GTIDs to leave out. Raises OperationError and StoreError."""
+    try:
+        gtids = sorted({parse_single_gtid(end.flavor, text)[0] for text in typed})
+    except BinlogError as error:
+        raise OperationError(f"--skip-gtid {error}", Reason.SKIP) from error
+    for gtid in gtids:
+        if not has_gtid(end, gtid):
+            raise _no_such_transaction(gtid)
+    if session.dialect.has_separate_position:  # the replay stops at each, to move the position past it
+        return sorted(gtids, key=partial(_place_of_skipped, restore))
+    return gtids
+
+
+def _place_of_skipped(restore: Restore, gtid: str) -> tuple[int, int]:
+    """Return where the log has a MariaDB transaction, or refuse to leave it out."""
+    found = locate(restore, gtid)
+    if found is None:
+        raise _no_such_transaction(gtid)
+    if found.starts_alter:
+        raise OperationError(
+            f"{gtid} only starts a two-phase ALTER, which would run without it. Leave out the later "
+            "transaction that `kingbus binlogs search` lists with the same statement instead",
+            Reason.SKIP,
+        )
+    return found.place
+
+
+def _no_such_transaction(gtid: str) -> OperationError:
+    return OperationError(
+        f"cannot leave out {gtid}: the archive has no such transaction before the target", Reason.SKIP
+    )
