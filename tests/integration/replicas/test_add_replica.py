@@ -27,7 +27,7 @@ MYSQL = [pytest.param(name, marks=[pytest.mark.long] * (name != "mysql-8.4")) fo
 ALL = [*MYSQL, "mariadb-10.11", pytest.param("mariadb-11.8", marks=pytest.mark.long)]
 EVENT_SQL = re.compile("ALTER DEFINER|SET SESSION character_set_client|SET NAMES")
 """The statements for each event of the copy, which a dry run cannot know."""
-FINDINGS_SQL = re.compile(r"REPLACE INTO kingbus_restore.journal VALUES \([23],")
+FINDINGS_SQL = re.compile(r"REPLACE INTO kingbus_restore.journal VALUES \([234],")
 """The statements that save a comparison's result and the server's own parts, which it cannot know either."""
 
 

@@ -25,8 +25,10 @@ from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.accounts import account_warnings
 from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.histograms import Histograms
+from kingbus_node.jobs.copies.inventory import LoadRecorder
 from kingbus_node.jobs.copies.journal import CommandRecord
 from kingbus_node.jobs.copies.load import SET_BY_DUMPS, load_dump
+from kingbus_node.jobs.copies.loading.pieces import DumpPiece
 from kingbus_node.jobs.copies.marking import remove_marks, set_mark
 from kingbus_node.jobs.copies.own_accounts import FORGET_KEPT, put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import register_again
@@ -200,8 +202,9 @@ def _divide(
         session.observer.note(f"The interrupted load cannot continue, so it starts again: {error}.")
         return (), dump
     total = sum(name.kind is Kind.TABLE for name in expected.objects)
+    tables = "table is" if total == 1 else "tables is" if len(kept) == 1 else "tables are"
     session.observer.note(
-        f"Continuing the interrupted load: {len(kept):,} of {total:,} tables are complete, and are not loaded again."
+        f"Continuing the interrupted load: {len(kept):,} of {total:,} {tables} complete, and will not be loaded again."
     )
     return kept, rest
 
@@ -248,7 +251,12 @@ def _load(
         session.keep_alive()
 
     def load() -> None:
-        report.differences = load_dump(session, client, dump.chunks(), dump.taken, tick, connections, histograms.read)
+        def watch(piece: DumpPiece) -> None:
+            recorder.watch(piece)
+            histograms.read(piece.text)
+
+        recorder = LoadRecorder(session)
+        report.differences = load_dump(session, client, dump.chunks(), dump.taken, tick, connections, watch)
         if own is not None:
             report.kept_extensions = register_again(session, own.extensions)
             # On a provider's server, the accounts that may change settings and replication are all its own.

@@ -50,6 +50,7 @@ class Attachment(IntEnum):
 
     REPORT = 2
     OWN_PARTS = 3
+    INVENTORY = 4
 
 
 class Command(StrEnum):

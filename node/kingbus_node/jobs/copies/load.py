@@ -51,7 +51,7 @@ def load_dump(
     taken: float | None,
     tick: Callable[[int], None],
     connections: int = 0,
-    watch: Callable[[bytes], None] = lambda _: None,
+    watch: Callable[[DumpPiece], None] = lambda _: None,
 ) -> list[str]:
     """Load a dump outside the binlog; the caller then sets its GTIDs. `session` must hold its lock. Return the
     objects and rows that the server has refused. Raises OperationError, and what `chunks` raises.
@@ -59,7 +59,7 @@ def load_dump(
     `taken`: the dump's Unix time, if known.
     `tick` is called often, with the number of bytes read, and may raise an exception to end the load.
     `connections`: how many may insert rows at once; 0 for the default. With 1, the client runs all of the dump.
-    `watch` gets the dump in order, without most of its rows.
+    `watch` gets each piece before the server does, except for most of the rows.
     """
     locks, read = _FURTHER_LOCKS[: connections or DEFAULT_CONNECTIONS], 0
 
@@ -77,7 +77,7 @@ def load_dump(
     def pieces() -> Iterator[DumpPiece]:
         for piece in read_pieces(counted()):
             if piece.kind is not PieceKind.ROWS:
-                watch(piece.text)
+                watch(piece)
             yield piece
 
     def connect() -> None:

@@ -46,6 +46,7 @@ from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
 from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.inventory import record_databases
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
 from kingbus_node.jobs.copies.logins import source_login
@@ -228,6 +229,7 @@ class NewReplica:
         else:  # `before_changes` may have changed it
             record.server_id = session.variables()["server_id"]
         change_settings(session, record, {})
+        session.after_changes(lambda: record_databases(session))
 
     def _keep_data(self, plan: ReplicaPlan) -> None:
         """Give a physical copy its position, and deal with the settings that have come with its files."""
@@ -305,6 +307,7 @@ class NewReplica:
             if journal.restart_mark(session) or plan.clones:
                 cloned = [self._settle_clone(plan).statement()] if dump is None else []
                 session.run(*cloned, *journal.unmark_restart(plan.own_persisted))
+                session.after_changes(lambda: record_databases(session))
             if isinstance(dump, SqlDump):
                 self._observer.step(f"Load backup {dump.name}. It replaces the accounts")
                 self._replace_data(plan, dump, lambda: plan.position)

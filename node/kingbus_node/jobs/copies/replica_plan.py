@@ -34,6 +34,7 @@ from kingbus_node.jobs.copies.donor import StreamedDump, check_donor, check_gtid
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, preferred_dump
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.inputs import open_backups
+from kingbus_node.jobs.copies.inventory import Inventory, refuse_foreign
 from kingbus_node.jobs.copies.journal import Command, restart_mark, restart_note, unfinished_command
 from kingbus_node.jobs.copies.load import find_client
 from kingbus_node.jobs.copies.logins import source_login
@@ -97,6 +98,8 @@ def plan_replica(
         position, at = read_position(session), resume_position(session, ReplicaChannel(session, default=True), record)
         check_replica_time_zone(session, cluster, position, at)
         return ReplicaPlan(record, position)
+    if record is not None and command is Command.ADD and not is_early:  # a rebuild is meant to delete everything
+        _refuse_added_data(session, cluster, record)
 
     server_id = choose_server_id(session, variables, cluster) if is_new else variables["server_id"]
     settings = {} if record is None else record.settings
@@ -137,6 +140,14 @@ def plan_replica(
         with contextlib.suppress(OperationError):  # if only a clone is possible, that warns of the risk
             return plan_dump(risk)
     return ReplicaPlan(record, position, donor=donor, clones=donor)
+
+
+def _refuse_added_data(session: DbaSession, cluster: ClusterView, record: FillJournal) -> None:
+    """Refuse to fill a server again if somebody has created a database on it since the interrupted fill."""
+    if record.phase is Phase.REPLAYING and not cluster.errant_gtids(session, read_position(session)):
+        return  # its new databases have come through replication
+    if (inventory := Inventory.read(session)) is not None:
+        refuse_foreign(session, inventory.find_foreign(session))
 
 
 def _plan_physical_copy(

@@ -9,6 +9,7 @@ from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.format import ObjectError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.position import anonymous_binlog, read_position
@@ -21,6 +22,7 @@ from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use, resolve
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
 from kingbus_node.jobs.recovery.restore.contents import NO_BACKUP
+from kingbus_node.jobs.recovery.restore.foreign_data import find_foreign_data
 from kingbus_node.jobs.recovery.restore.plan import RestoreRequest
 from kingbus_node.jobs.recovery.restore.record import RestoreJournal
 from kingbus_node.jobs.recovery.restore.served_log import Restore
@@ -86,6 +88,12 @@ class Destination:
                 Reason.POSITION,
             )
         return logged  # a copy of a source's files
+
+    def foreign_data(self, next_backup: str) -> list[TableName]:
+        """Return the objects that somebody else has created since an earlier run loaded a backup."""
+        if self.journal is None or not self.journal.backup or self.note is not None:  # a new clone is read-only
+            return []
+        return find_foreign_data(self._restore, self._session, self.journal, next_backup)
 
     def refuse_if_in_use(self, allowed: Use) -> None:
         """Refuse a server that is in use. A cluster that awaits its source does not use the servers that it lists."""

@@ -37,6 +37,7 @@ from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.clone import StoredClone, bounds_problem, clone, put_back, stored_report
 from kingbus_node.jobs.copies.fill import Phase, SqlDump, change_back, change_settings, replace_data
+from kingbus_node.jobs.copies.inventory import record_databases, record_objects
 from kingbus_node.jobs.copies.load import end_earlier_load
 from kingbus_node.jobs.copies.own_parts import OwnParts
 from kingbus_node.jobs.copies.report import FillReport
@@ -110,8 +111,11 @@ class RestoreInto:
             set_position(self._session, record, plan.start.at)
         if plan.journal is not None and plan.journal.tables != record.tables:
             FillReport().save(self._session)  # the same backup's other tables must not pass for a finished load
+        is_recorded = False
         try:
             change_settings(self._session, record, plan.settings)
+            record_databases(self._session, plan.foreign)
+            is_recorded = True
             with outlasting_outages(self._restore.catalog.bucket, self._session.tick):
                 if plan.dump is not None:
                     self._load(plan, record, listener)
@@ -126,10 +130,14 @@ class RestoreInto:
             ]
             at_target()
             record_skipped(self._session, plan.skipped)
+            if record.spare:
+                record_objects(self._session)
             self._change_back(record, finished=not record.spare)
         except BaseException:
             with contextlib.suppress(ServerError):  # the next run will do it
                 self._channel.stop()
+                if is_recorded and record.phase is Phase.REPLAYING:
+                    record_objects(self._session)
                 # Without GTIDs, the channel alone knows how far the server has come.
                 knows_position = resume_position(self._session, self._channel, record) is not None
                 if record.spare or not (knows_position or self._channel.has_temporary_tables()):
@@ -163,6 +171,7 @@ class RestoreInto:
             plan = self._settle_clone(plan, None)
         record = replace(_next_journal(plan), position="", boot=0)
         change_settings(session, record, _ONLY_OUR_WRITES)
+        record_databases(session)
         self._channel.remove()
         session.run(FillReport().statement())
         own = OwnParts.remember(session, record.command, [stored.login.user], keep_login=record.spare)
@@ -228,6 +237,7 @@ class RestoreInto:
             lacks_data=plan.lacks_data,
             connections=plan.request.connections,
         )
+        record_databases(self._session)
 
     def _replay(self, plan: RestorePlan, record: RestoreJournal, listener: Listener | None) -> None:
         session = self._session

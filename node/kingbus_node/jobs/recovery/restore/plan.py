@@ -9,6 +9,7 @@ from typing import NamedTuple
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import Position
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.login import ClientProgram, Login
 from kingbus_node.dbserver.dba.settings import (
@@ -70,6 +71,7 @@ class RestorePlan:
     fragile: bool  # see `RestoreJournal.fragile`
     is_done: bool  # the server is at the target, and nothing is left to do
     system_zone: str | None  # the UTC offset that replayed statements get in place of the time zone SYSTEM
+    foreign: Sequence[TableName]  # what somebody else has created since an earlier run; this plan deletes none of it
     request: RestoreRequest
 
     @property

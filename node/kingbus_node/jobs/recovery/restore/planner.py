@@ -25,6 +25,7 @@ from kingbus_node.dbserver.dba.settings import (
 from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.fill import Phase, SqlDump, has_partial_load, has_whole_load, preferred_dump
+from kingbus_node.jobs.copies.inventory import refuse_foreign
 from kingbus_node.jobs.copies.load import find_client
 from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import Use
@@ -103,6 +104,9 @@ class RestorePlanner:
             start = resumed
         else:
             dump, start = self._choose_dump_again(skipped)
+        foreign = self._server.foreign_data("" if dump is None else dump.name)
+        if dump is not None or tables is not None:  # a restore of some tables ends by dropping all others
+            refuse_foreign(session, foreign)
         exact = exact_settings(variables, source)
         is_ordered = _has_one_order(start.position, self._last.state.executed or end)
         accepts, key = self._request.accept_differences, "" if tables is None else tables.key
@@ -128,6 +132,7 @@ class RestorePlanner:
             and self._server.journal is None
             and (bool(tables) or has_reached(start.position, end)),
             system_zone=None if source is None else self._system_zone(source, start, skipped),
+            foreign=foreign,
             request=self._request,
         )
 

@@ -17,11 +17,12 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_files
 from kingbus_node.dbserver.facts.tables import TableDefinition
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.copies.inventory import UNDO_SCHEMA
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
 from kingbus_node.jobs.recovery.undo.mistake import Origin
 from kingbus_node.util.typed_json import decode, encode
 
-SCHEMA: Final = "kingbus_undo"
+SCHEMA: Final = UNDO_SCHEMA
 _TABLE: Final = f"{SCHEMA}.record"
 FORGET_RECORD: Final = f"DROP TABLE IF EXISTS {_TABLE}"
 
