@@ -5,13 +5,14 @@ mistake is compared with loading the same rows from a mysqldump file into an emp
 with the binlog on and a node reading it. Each time is that of the whole command, from the start of its process.
 
 With --spare, a small mistake in statement format is compared with ``restore --table`` from the same backup. Each of the
-two has a new server.
+two has a new server. Many single deletes with a cascade are compared with one, each on a new spare.
 """
 
 from __future__ import annotations
 
 import argparse
 import shutil
+import time
 
 from bench.figures import figure, settle
 from bench.recovery import BULK, NO_REDO, Run, client_command, measure, memory_figure, start_archiving, time_pipeline
@@ -26,11 +27,12 @@ from kingbus_node.demo.servers.instance import Options, Server, text
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
-_PARTS = ("small", "large", "spare")
+_PARTS = ("small", "large", "spare", "cascades")
 _SMALL_ROWS = 1000
 _SMALL_SECONDS = 5
 _LARGE_RATIO = 2
 _SPARE_RATIO = 2
+_CASCADES_RATIO = 3
 _MEMORY_MB = 300
 _TIMEOUT = 1800
 _SEED_ROWS = 1000
@@ -160,6 +162,53 @@ def spare(pool: Pool, flavor: Flavor, megabytes: int, log: Report) -> None:
     memory_figure(name, undone)
 
 
+def cascades(pool: Pool, flavor: Flavor, megabytes: int, deletes: int, log: Report) -> None:
+    """Print the undo of many single deletes against that of one. Each cascades to two rows in a table of 1 kB rows, and
+    the application updates that table after every tenth.
+    """
+    source = pool.server(SOURCE[flavor], BULK)
+    _create_tables(source)
+    copy = "INSERT INTO shop.orders (who, cents, note) SELECT who, cents, note FROM shop.seed"
+    source.sql(
+        "SET sql_log_bin = 0",
+        *[copy] * megabytes,
+        "SET @row = 1",
+        "CREATE TABLE shop.customers (id INT PRIMARY KEY)",
+        "ALTER TABLE shop.orders ADD customer INT",
+        "UPDATE shop.orders SET customer = (@row := @row + 1) DIV 2 ORDER BY id",
+        "INSERT INTO shop.customers SELECT DISTINCT customer FROM shop.orders",
+        "ALTER TABLE shop.orders ADD FOREIGN KEY (customer) REFERENCES shop.customers (id) ON DELETE CASCADE",
+    )
+    (pool.directory / "bucket").mkdir()
+    node, dba = start_archiving(pool, source, {"url": f"file://{pool.directory}/bucket", "interval": "1s"})
+    measure(dba, backup_arguments(source))
+    log(f"backed up a table of {megabytes} MB")
+    state = "SELECT COUNT(*), SUM(CRC32(CONCAT_WS(',', id, who, note, customer))) FROM shop.orders"
+    before, runs = source.sql(state), []
+    for count in (1, deletes):
+        statements = ["SET binlog_format = ROW"]
+        for customer in range(1, count + 1):
+            statements.append(f"DELETE FROM shop.customers WHERE id = {customer}")
+            if customer % 10 == 0:
+                statements.append(f"UPDATE shop.orders SET cents = cents + 1 WHERE customer = {customer + 1}")
+        since = int(time.time())
+        source.sql(*statements)
+        wait_gtids_archived(source, node)
+        server = pool.server(SOURCE[flavor], _OPTIONS)
+        settle()
+        search = f"--time=@{since}", "--table=shop.*", "--type=delete"
+        options = f"--spare=127.0.0.1:{server.port}", "--config=kingbus.yaml", "--yes"
+        runs.append(measure(dba, undo_arguments(node, *search, *options)))
+        assert source.sql(state) == before, "the deletes were not undone"
+        server.kill()
+        shutil.rmtree(server.data)
+    one, many = runs
+    name = f"undo --spare of {deletes} deletes that cascade to a table of {megabytes} MB"
+    value = f"{many.seconds:.1f} s, against {one.seconds:.1f} s for one"
+    figure(name, value, many.seconds / one.seconds, _CASCADES_RATIO, "x", at_least=False)
+    memory_figure(name, many)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--megabytes", type=int, nargs="*", default=[10, 1000], help="the sizes for the small mistake")
@@ -167,6 +216,8 @@ def main() -> None:
     parser.add_argument("--mistakes", nargs="*", choices=list(_MISTAKES), default=list(_MISTAKES), help="its kinds")
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--spare-megabytes", type=int, default=1000, help="the size of the table for --spare")
+    parser.add_argument("--cascade-megabytes", type=int, default=100, help="the size of the table that deletes reach")
+    parser.add_argument("--deletes", type=int, default=5000, help="their number; at most 500 for each megabyte")
     parser.add_argument("--only", nargs="+", choices=_PARTS, default=_PARTS, help="the measurements to make")
     args, log = parser.parse_args(), progress_printer()
     if "small" in args.only or "large" in args.only:
@@ -179,6 +230,9 @@ def main() -> None:
     if "spare" in args.only:
         with temporary_pool("undo") as pool:
             spare(pool, args.flavor, args.spare_megabytes, log)
+    if "cascades" in args.only:
+        with temporary_pool("undo") as pool:
+            cascades(pool, args.flavor, args.cascade_megabytes, args.deletes, log)
 
 
 if __name__ == "__main__":

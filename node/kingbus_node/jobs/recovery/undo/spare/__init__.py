@@ -10,6 +10,8 @@ table stands in for the transaction's row events. It stays on the spare, so a se
 `definers`    stands in for the accounts under which their triggers run
 `comparison`  the SQL that keeps a table's rows, finds the changed ones, and logs them in the spare's binlog
 `workbench`   the sessions that run it
+`series`      reads the binlog of many cascading transactions, whose tables are compared only once
+`tracing`     divides that one difference between those transactions
 `record`      describes the differences that a spare has
 `images`      reads their rows from its binlog
 `ordering`    pairs the old and new rows, and puts the changes into an order that unique keys allow

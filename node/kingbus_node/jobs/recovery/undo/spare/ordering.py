@@ -86,9 +86,37 @@ def ordered_changes(
                     yield RowRun(table, before if sides & _OLD else None, after if sides & _NEW else None)
 
 
+def ordered_rows(difference: Difference, old: RowRun, new: RowRun, tick: Callable[[], None]) -> Iterator[RowRun]:
+    """Yield what `ordered_changes` would, for rows in memory. Few rows take much less time without a database."""
+    table, before, after = old.table, list(old.after or ()), list(new.after or ())
+    if difference.key and (same := set(before).intersection(after)):  # changed, and changed back
+        before, after = ([image for image in images if image not in same] for images in (before, after))
+    if before and not after:
+        if len(before) > 1:
+            before = [image for _, image in sorted(zip(_row_keys(difference, table, before), before, strict=True))]
+        yield from (RowRun(table, some, None) for some in _gathered(before, len))
+    elif before and difference.key and not difference.other_keys:
+        olds, news = (dict(zip(_row_keys(difference, table, one), one, strict=True)) for one in (before, after))
+        for keys in (olds.keys() - news, olds.keys() & news, news.keys() - olds):
+            for some in _gathered(sorted(keys), lambda key: len(olds.get(key, b"")) + len(news.get(key, b""))):
+                removed, added = ([side[key] for key in some] if some[0] in side else None for side in (olds, news))
+                yield RowRun(table, removed, added)
+    elif after:
+        runs = [[RowRun(table, None, images)] if images else [] for images in (before, after)]
+        yield from ordered_changes(
+            difference._replace(old_rows=len(before), new_rows=len(after)), runs[0], runs[1], tick
+        )
+
+
+def _row_keys(difference: Difference, table: MappedTable, images: Sequence[bytes]) -> list[bytes]:
+    if difference.key:
+        return _keys(table, ImageColumns(table, images), difference.key)
+    return [sha256(image).digest() for image in images]
+
+
 def _enter(db: sqlite3.Connection, difference: Difference, side: int, table: MappedTable, images: list[bytes]) -> None:
     columns = ImageColumns(table, images)
-    keys = _keys(table, columns, difference.key) if difference.key else [sha256(image).digest() for image in images]
+    keys = _row_keys(difference, table, images)
     db.executemany(f"INSERT INTO images VALUES ({side}, ?, ?)", zip(keys, images, strict=True))
     for rule, positions in enumerate(difference.other_keys if difference.old_rows and difference.new_rows else ()):
         if table.absent.isdisjoint(positions):

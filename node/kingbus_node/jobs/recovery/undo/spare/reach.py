@@ -19,6 +19,7 @@ from kingbus_node.jobs.recovery.restore.tables.server import list_tables
 from kingbus_node.jobs.recovery.restore.tables.survey import Change
 from kingbus_node.jobs.recovery.undo.mistake import Origin
 from kingbus_node.jobs.recovery.undo.spare.definers import trigger_definer
+from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError
 from kingbus_node.util.sql_syntax import ANSI_QUOTES
 
 _UNREPEATABLE: Final = ("SYSDATE", "UUID", "UUID_SHORT", "RANDOM_BYTES", "FOUND_ROWS", "ROW_COUNT", "LOAD_FILE")
@@ -43,6 +44,10 @@ class Reach:
         self._tables = {origin: set(map(fold, names)) for origin, names in incomplete.items()}
         self._origins = {origin.event: origin for origin in incomplete}
         self._wants, self._fold = wants, fold
+        # What any transaction has done from the first incomplete one on:
+        self._has_begun = False
+        self._changed_rows: set[tuple[TableName, ChangeKind]] = set()
+        self._changed_by_statement: dict[TableName, str] = {}  # with the first such transaction
 
     def tables(self, origin: Origin) -> list[TableName]:
         """Return the tables to compare. Children come first, so that an undo brings parents back before them."""
@@ -52,6 +57,25 @@ class Reach:
             ordered += sorted(left - parents or left)
             left.difference_update(ordered)
         return ordered
+
+    def series_tables(self) -> tuple[list[TableName], set[TableName]]:
+        """Return the tables to compare for all transactions together, and their parents. They include the tables
+        through which any other transaction may have cascaded to the wanted ones. Raises NotTraceableError.
+        """
+        schema, wanted = self.schema, set(filter(self._wants, set().union(*self._tables.values())))
+        reached = {name for change in self._changed_rows for name in self._cascaded(*change)}
+        compared = wanted | {
+            name for name in reached if any(wanted & self._cascaded(name, kind) for kind in ChangeKind)
+        }
+        keys = (key for name in compared & schema.relations.keys() for key in schema.relations[name].keys)
+        parents = {key.parent for key in keys if key.cascades}
+        for name, gtid in self._changed_by_statement.items():
+            if None in name or name in compared or name in parents:
+                what = "their tables" if None in name else name
+                raise NotTraceableError(
+                    f"{gtid or 'a transaction'} may have changed {what} by DDL or in statement format"
+                )
+        return sorted(compared), parents
 
     def left_out(self) -> list[TableName]:
         """Return the tables that the transactions reach, and that are not wanted."""
@@ -66,7 +90,14 @@ class Reach:
         """Raises CannotUndoError."""
         if isinstance(change, Statement):
             self.note_definer(change)
-        if (origin := self._origins.get(transaction.event)) is None:
+        origin = self._origins.get(transaction.event)
+        self._has_begun |= origin is not None
+        if self._has_begun and isinstance(change, Statement):
+            for name in self.schema.affected_by(change):
+                self._changed_by_statement.setdefault(name, transaction.gtid)
+        elif self._has_begun and not isinstance(change, Statement):
+            self._changed_rows.add(change)
+        if origin is None:
             return
         schema, tables = self.schema, self._tables[origin]
         if isinstance(change, Statement):
@@ -76,10 +107,14 @@ class Reach:
                 found = {name for name in schema.relations if name.database not in SYSTEM_SCHEMAS}
             tables.update(found)
             return
-        parent, kind = change
+        tables.update(self._cascaded(*change))
+
+    def _cascaded(self, parent: TableName, kind: ChangeKind) -> set[TableName]:
+        schema, tables = self.schema, set[TableName]()
         for child, key in schema.keys_to(self._fold(parent)):
             if kind in key.cascades:
                 tables.update(schema.affected_by_rows(child, kind), schema.affected_by_rows(child, ChangeKind.UPDATE))
+        return tables
 
     def _check_repeatable(self, origin: Origin, statement: Statement) -> None:
         if statement.truncated:  # it would seem to have every word

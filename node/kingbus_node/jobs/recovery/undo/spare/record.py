@@ -20,6 +20,7 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.inventory import UNDO_SCHEMA
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
 from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.spare.series import Series
 from kingbus_node.util.typed_json import decode, encode
 
 SCHEMA: Final = UNDO_SCHEMA
@@ -70,6 +71,9 @@ class SpareRecord:
     differences: Sequence[Difference]
     lost: Sequence[StoredTable]
     notes: Sequence[str]  # of the restore
+    # With a series, the differences are those of all its transactions together. Earlier releases do not know that, and
+    # `events` is empty so that they load the spare again.
+    series: Series | None = None
 
     @classmethod
     def read(cls, server: Queries) -> Self | None:

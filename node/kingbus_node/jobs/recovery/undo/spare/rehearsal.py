@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing, nullcontext
+from dataclasses import replace
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -35,12 +37,14 @@ from kingbus_node.jobs.recovery.restore.tables.selection import (
 )
 from kingbus_node.jobs.recovery.restore.tables.survey import check_filtering, follow_schema
 from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.lost_tables import read_lost_tables
 from kingbus_node.jobs.recovery.undo.mistake import Origin
 from kingbus_node.jobs.recovery.undo.spare.comparison import Comparison
 from kingbus_node.jobs.recovery.undo.spare.definers import standing_in
 from kingbus_node.jobs.recovery.undo.spare.reach import Reach, read_definitions
 from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, Difference, StoredTable
+from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, Series, event_digest, read_references
 from kingbus_node.jobs.recovery.undo.spare.workbench import Workbench, end_comparison
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
@@ -62,7 +66,11 @@ class Rehearsal:
         wants: Callable[[TableName], bool],
         listen: Address | None,
         directory: Path,
+        series_log: ClusterLog | None,
     ) -> None:
+        """With a `series_log`, the tables are compared only once, and `run` also raises NotTraceableError."""
+        self.series: Series | None = None
+        self._series_log = series_log
         self.file = ""  # the spare's binlog in which the rows begin
         self.differences: list[Difference] = []
         self.lost: list[StoredTable] = []
@@ -111,11 +119,23 @@ class Rehearsal:
         return closing(await_target(self._context, target, self._directory / str(next(self._numbers))))
 
     def _all_tables(self) -> list[TableName]:
+        if self.series is not None:
+            return list(self.series.tables)
         return sorted({name for origin in self._origins for name in self._reach.tables(origin)})
 
     def _survey(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> None:
         definitions = map(self._reach.note_definer, definitions)
         follow_schema(self._reach.schema, last, definitions, start, (), self._spare.tick, self._reach.watch)
+        if self._series_log is not None:
+            self._plan_series(self._series_log)
+
+    def _plan_series(self, log: ClusterLog) -> None:
+        tables, parents = self._reach.series_tables()
+        if tables:
+            members = {event_digest(one.event): [*map(tables.index, self._reach.tables(one))] for one in self._origins}
+            first, last = next(filter(self._reach.tables, self._origins)), self._origins[-1]
+            self.series = Series(first.start, first.committed, event_digest(last.event), tables, members)
+            self.series.read(log, parents, lambda _transaction, _run: None, self._spare.tick)  # only for its refusals
 
     def _select(self, last: Restore, definitions: Iterable[Statement], start: ReplayStart) -> TableSelection | None:
         """Return the tables to restore, or None if it has to be the whole server."""
@@ -143,11 +163,14 @@ class Rehearsal:
             for origin in filter(self._reach.tables, self._origins):
                 if origin is not self._origins[0]:
                     advance(origin, before=True)
+                if self.series is not None:
+                    comparisons = self._compare_series(bench, origin, partial(advance, self._origins[-1], before=False))
+                    break
                 self._spare.observer.step(f"Find the rows that {origin.name} has changed")
                 removal = origin.transaction.removal
                 is_emptied = removal is not None and not removal.partitions
                 in_place = is_emptied and origin is self._origins[-1]
-                own = self._begin(bench, origin)
+                own = self._begin(bench, origin, _read_tables(bench, self._reach.tables(origin)))
                 for comparison in own:
                     comparison.keep_rows(in_place=in_place)
                 if not in_place:
@@ -159,8 +182,22 @@ class Rehearsal:
             self.file = read_binlog_files(self._spare)[-1][0]
             self.differences = [comparison.log() for comparison in comparisons]
 
-    def _begin(self, bench: Workbench, origin: Origin) -> Sequence[Comparison]:
-        tables = {name: table for name in self._reach.tables(origin) if (table := read_table(bench.session, name))}
+    def _compare_series(self, bench: Workbench, first: Origin, replay: Callable[[], None]) -> list[Comparison]:
+        assert self.series is not None
+        self._spare.observer.step(f"Find the rows that {len(self._origins):,} transactions have changed")
+        tables = _read_tables(bench, self.series.tables)
+        if missing := sorted(set(self.series.tables).difference(tables)):
+            raise NotTraceableError(f"{missing[0]} did not exist yet at the first of them")
+        self.series = replace(self.series, references=list(read_references(self._spare, tables)))
+        comparisons = self._begin(bench, first, tables)
+        for comparison in comparisons:
+            comparison.keep_rows(in_place=False)
+        replay()
+        for comparison in comparisons:
+            comparison.compare(is_emptied=False)
+        return comparisons
+
+    def _begin(self, bench: Workbench, origin: Origin, tables: Mapping[TableName, TableDefinition]) -> list[Comparison]:
         comparisons = []
         for name, table in tables.items():
             if table.kind != "BASE TABLE":  # another engine is refused only if its rows differ
@@ -173,6 +210,10 @@ class Rehearsal:
         if origin.transaction.removal is not None:
             self.lost += map(StoredTable.of, read_lost_tables(self._spare, origin, tables))
         return comparisons
+
+
+def _read_tables(bench: Workbench, names: Iterable[TableName]) -> dict[TableName, TableDefinition]:
+    return {name: table for name in names if (table := read_table(bench.session, name))}
 
 
 def check_kind(origin: Origin, name: TableName, table: TableDefinition) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.invert import RowRun
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -32,14 +33,18 @@ from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes
 from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
 from kingbus_node.jobs.recovery.undo.spare.need import check_children, find_incomplete
-from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes
-from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, SpareRecord
+from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes, ordered_rows
+from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, Difference, SpareRecord
 from kingbus_node.jobs.recovery.undo.spare.rehearsal import NothingToCompareError, Rehearsal, check_kind
+from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, event_digest
+from kingbus_node.jobs.recovery.undo.spare.tracing import Tracer
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.threads import in_thread
 
 MAX_COMPARED: Final = 100
-"""Transactions. Each costs a copy of its tables."""
+"""Transactions that are compared one by one. Each costs a copy of its tables."""
+MIN_SERIES: Final = 5
+"""Transactions from which one comparison for all is worth the risk of having to load the spare twice."""
 
 _PING_INTERVAL: Final = 10.0  # seconds
 
@@ -70,24 +75,43 @@ def complete_from_spare(
     ):
         _check_binlog(spare)
         spare.lock()
+
+        def complete(series_log: ClusterLog | None) -> None:
+            record = _find_differences(context, request, spare, mistake, incomplete, directory, series_log)
+            _read_record(spare, record, log, mistake, incomplete)
+
         try:
-            record = _find_differences(context, request, spare, mistake, incomplete, directory)
+            try:
+                complete(log if len(incomplete) >= MIN_SERIES and not _series_obstacle(incomplete) else None)
+            except NotTraceableError as error:
+                _check_count(incomplete, str(error))
+                context.observer.note(f"The transactions are compared one by one, because {error}.")
+                complete(None)
         except NothingToCompareError:
             for origin in incomplete:
                 mistake.drop_events(origin, ())
-            return
-        for note in record.notes:
-            context.observer.note(f"From the restore: {note}")
-        try:
-            _read_differences(spare, record, mistake, incomplete)
-        except BinlogError as error:
-            run_while_read_only(spare, FORGET_RECORD)
-            raise OperationError(
-                f"cannot read the binlog of {spare.address}: {error}. Run the command again"
-            ) from error
 
 
-def _check_transactions(source: DbaSession, incomplete: Collection[Origin]) -> None:
+def _series_obstacle(incomplete: Mapping[Origin, Collection[TableName]]) -> str:
+    """Return why the transactions' own events rule a `Series` out, or ''."""
+    for origin, tables in incomplete.items():
+        if origin.transaction.refusal is not None:
+            return str(origin.transaction.refusal)
+        if tables:
+            return f"the binlog lacks old values or the old definition of {min(tables)} for {origin.name}"
+    return ""
+
+
+def _check_count(incomplete: Collection[Origin], obstacle: str) -> None:
+    if obstacle and len(incomplete) > MAX_COMPARED:
+        raise CannotUndoError(
+            f"the spare server has to compare {len(incomplete):,} transactions one by one, because {obstacle}. One "
+            f"command does that for at most {MAX_COMPARED}. Undo them in parts, newest first",
+            Obstacle.TOO_LARGE,
+        )
+
+
+def _check_transactions(source: DbaSession, incomplete: Mapping[Origin, Collection[TableName]]) -> None:
     """Refuse before the restore what would be refused after it."""
     for origin in incomplete:
         transaction = origin.transaction
@@ -95,12 +119,7 @@ def _check_transactions(source: DbaSession, incomplete: Collection[Origin]) -> N
             raise transaction.refusal
         if transaction.is_prepared:  # its rows change only with a later transaction
             raise transaction.cannot_undo(Obstacle.XA, "is an XA transaction of which the binlog has only a part")
-    if len(incomplete) > MAX_COMPARED:
-        raise CannotUndoError(
-            f"{len(incomplete):,} transactions need the spare server, and one command compares at most {MAX_COMPARED}. "
-            "Undo them in parts, newest first",
-            Obstacle.TOO_LARGE,
-        )
+    _check_count(incomplete, _series_obstacle(incomplete))
     check_own_writes(source, incomplete)
 
 
@@ -150,19 +169,75 @@ def _find_differences(
     mistake: Mistake,
     incomplete: Mapping[Origin, Collection[TableName]],
     directory: Path,
+    series_log: ClusterLog | None,
 ) -> SpareRecord:
     archive = str(context.archive_name)
     events = [f"{origin.event.hex()} {name}" for origin, names in incomplete.items() for name in ("", *names)]
     patterns = sorted(repr((one.database.pattern, one.table.pattern)) for one in request.tables)
     record = SpareRecord.read(spare)
-    if record and record.archive == archive and {*events} <= {*record.events} and [*record.patterns] in ([], patterns):
+    if record and record.series is not None:
+        digests = {event_digest(origin.event) for origin in incomplete}
+        has_all = digests <= record.series.members.keys() and not _series_obstacle(incomplete)
+    else:
+        has_all = record is not None and {*events} <= {*record.events}
+    if record and record.archive == archive and has_all and [*record.patterns] in ([], patterns):
         context.observer.note(f"{spare.address} has the rows from an earlier run, so nothing is restored.")
         return record
-    rehearsal = Rehearsal(context, spare, incomplete, mistake.matches, request.listen, directory)
+    rehearsal = Rehearsal(context, spare, incomplete, mistake.matches, request.listen, directory, series_log)
     notes = rehearsal.run()
     record = SpareRecord(archive, events, patterns, rehearsal.file, rehearsal.differences, rehearsal.lost, notes)
+    if rehearsal.series is not None:
+        record = replace(record, events=(), series=rehearsal.series)
     run_while_read_only(spare, *record.statements())
     return record
+
+
+def _read_record(
+    spare: DbaSession, record: SpareRecord, log: ClusterLog, mistake: Mistake, origins: Collection[Origin]
+) -> None:
+    try:
+        if record.series is None:
+            _read_differences(spare, record, mistake, origins)
+        else:
+            _trace_series(spare, record, log, mistake, origins)
+    except NotTraceableError:
+        run_while_read_only(spare, FORGET_RECORD)
+        raise
+    except BinlogError as error:
+        run_while_read_only(spare, FORGET_RECORD)
+        raise OperationError(f"cannot read the binlog of {spare.address}: {error}. Run the command again") from error
+    for note in record.notes:
+        spare.observer.note(f"From the restore: {note}")
+
+
+def _trace_series(
+    spare: DbaSession, record: SpareRecord, log: ClusterLog, mistake: Mistake, origins: Collection[Origin]
+) -> None:
+    """Give each transaction the difference that its own comparison would have found."""
+    series = record.series
+    assert series is not None
+    with closing(Tracer(record.differences, series.references)) as tracer:
+        with closing(LoggedRows(spare, record.file)) as logged:
+            for one in record.differences:
+                tracer.load(logged.take(one.table, one.old_rows), logged.take(one.table, one.new_rows))
+        series.read(log, {one.parent for one in series.references}, tracer.apply, spare.tick)
+        tracer.finish()
+        for origin in origins:
+            spare.tick()
+            digest = event_digest(origin.event)
+            differences = [record.differences[at] for at in series.members[digest]]
+            mistake.drop_events(origin, {one.table for one in differences})
+            for one in differences:
+                if rows := tracer.rows(digest, one.table):
+                    for run in ordered_rows(one, *rows, spare.tick):
+                        _add_difference(mistake, origin, one, run)
+
+
+def _add_difference(mistake: Mistake, origin: Origin, difference: Difference, run: RowRun) -> None:
+    if mistake.matches(difference.table):
+        mistake.add_difference(origin, run, difference.columns)
+    else:
+        mistake.other_tables.add(difference.table)
 
 
 def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, origins: Collection[Origin]) -> None:
@@ -173,10 +248,8 @@ def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, 
         for one in record.differences:
             old, new = rows.take(one.table, one.old_rows), rows.take(one.table, one.new_rows)
             for run in ordered_changes(one, old, new, spare.tick):
-                if one.transaction in named and mistake.matches(one.table):
-                    mistake.add_difference(named[one.transaction], run, one.columns)
-                elif one.transaction in named:
-                    mistake.other_tables.add(one.table)
+                if one.transaction in named:
+                    _add_difference(mistake, named[one.transaction], one, run)
     stored = (table for table in record.lost if table.transaction in named and mistake.matches(table.name))
     mistake.lost += (table.lost_by(named[table.transaction]) for table in stored)
     found = {(lost.origin, str(lost.name).lower()) for lost in mistake.lost}
