@@ -1,4 +1,4 @@
-"""Restore targets on real servers, where the source is a lagging replica or has imported a dump."""
+"""Restore targets on real servers, where the source is a lagging replica, imports a dump or has a wrong clock."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 from support.commands import kingbus, run
 from support.servers.archives import last_gtid, restoring, verify_archive, wait_archived, wait_gtids_archived
 from support.servers.chain import SOURCE
+from support.servers.slow_clock import set_clock_back, with_settable_clock
 
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.binlog.constants import Flavor
@@ -67,6 +68,39 @@ def test_time_behind_a_lagging_replica_is_right_or_refused(pool, release):
     assert found["gtid"] == last_gtid(primary)
     with restore_to(pool, timestamp=found["time"] * 10**6 + found["microseconds"] - 1) as restore:
         assert str(restore.state.executed) == wanted
+
+
+@pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
+@pytest.mark.long(but="mysql-8.4")
+def test_time_before_the_clock_was_set_back_never_includes_later_commits(pool, release):
+    source = with_settable_clock(pool.new_server(release))
+    node = archiving(pool, source)
+
+    def commit(*statements):
+        source.sql(*statements)
+        wait_gtids_archived(source, node)
+        return time.time_ns() // 1000, executed_gtids(source)
+
+    def restored(moment):
+        try:
+            with restore_to(pool, timestamp=moment) as restore:
+                return str(restore.state.executed)
+        except RestoreError as error:
+            return "ambiguous" if "clock was set back" in str(error) else str(error)
+
+    insert = "INSERT INTO shop.orders VALUES ()"
+    earlier, first = commit("CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)")
+    just_before, second = commit(insert)
+    set_clock_back(source, 3600)
+    assert source.value("SELECT UNIX_TIMESTAMP()") < time.time() - 3000
+    for _ in range(8):
+        commit(insert)
+    set_clock_back(source, 0)
+    corrected, third = commit(insert)
+    commit(insert)
+    assert restored(earlier) in (first, "ambiguous")
+    assert restored(just_before) == ("ambiguous" if source.flavor is Flavor.MYSQL else second)
+    assert restored(corrected) == third
 
 
 def test_import_is_noticed_by_the_poll_and_ends_the_restorable_range(pool):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import pairwise
+from itertools import chain, pairwise, takewhile
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -25,7 +25,7 @@ from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.positions import boundary_row, entry_in, event_starts, starts_before
-from kingbus_node.archive.verify import abandoned_in, format_time, replay, walk
+from kingbus_node.archive.verify import abandoned_in, arrival_time, format_time, replay, walk
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.commit_time import SECOND, application_commit_time
 from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, Flavor
@@ -95,6 +95,11 @@ class _Transaction(NamedTuple):
     source: StoredSource | None = None  # from which it came
     start: FilePosition | None = None
     end: FilePosition | None = None
+    arrived: int = 0  # by when the cluster had it, in Unix microseconds; 0 if that is unknown
+
+    @property
+    def order(self) -> tuple[int, int]:
+        return self.entry.index, self.row
 
     @property
     def name(self) -> str:
@@ -221,6 +226,7 @@ class TargetResolver:
                 )
             else:
                 self._refuse_late_commits(txn, timestamp)
+                self._refuse_clock_step(last, timestamp)
                 return self._stop_before(txn.entry, txn.row, txn.checksum)
         else:
             if self._last < self._archive_end:
@@ -232,7 +238,40 @@ class TargetResolver:
             raise RestoreError(
                 f"the archive has a gap around that time: {gap}. {hint}`kingbus archive verify` lists the gaps"
             )
+        self._refuse_clock_step(last, timestamp)
         return None if reset is None else StopPosition(reset.entry.index, None)
+
+    def _refuse_clock_step(self, last: _Transaction | None, timestamp: int) -> None:
+        """Raise RestoreError if `last` seems to precede `timestamp` only because the source's clock was set back.
+
+        A commit that arrived after that time may also just have lagged. Then the commits that arrived around that time
+        are older than it, whereas after a step of the clock they are newer.
+        """
+        if last is None or last.arrived <= timestamp:
+            return
+        with suppress(ObjectError, ColdObjectError):
+            near = self._last_arrived_by(timestamp)
+            objects = filter(None, (near, self._object_at(self._first if near is None else near.last + 1)))
+            around = chain.from_iterable(map(self._transactions_of, objects))
+            newest: _Transaction | None = None
+            for txn in chain(takewhile(lambda txn: txn.order < last.order, around), [last]):
+                if txn.relayed_since is not None or txn.source is None:
+                    continue
+                if newest is None or newest.source != txn.source or txn.time > newest.time:
+                    newest = txn
+                elif txn.time <= min(timestamp, newest.time - _MAX_REORDERING) and (
+                    newest.time > timestamp or newest.arrived <= timestamp < txn.arrived
+                ):
+                    raise RestoreError(
+                        f"that time is ambiguous, because the source's clock was set back: {newest.name} has the "
+                        f"commit time {format_time(newest.time // 1000)}, and the later {txn.gtid or txn.start} has "
+                        f"{format_time(txn.time // 1000)}. Find the transaction {txn.search_advice}"
+                    )
+
+    def _last_arrived_by(self, time: int) -> ObjectMetadata | None:
+        return self._last_where(
+            lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= time, self._first, self._last
+        )
 
     def _refuse_late_commits(self, stop: _Transaction, timestamp: int) -> None:
         """Raise RestoreError if stopping before `stop` may lose a commit up to `timestamp` that came late."""
@@ -265,7 +304,7 @@ class TargetResolver:
         while obj is not None:
             is_past = False
             for txn in self._transactions_of(obj):
-                if (txn.entry.index, txn.row) >= (stop.entry.index, stop.row):
+                if txn.order >= stop.order:
                     yield txn
                     is_past = (txn.relayed_since or txn.time) > timestamp + _MAX_REORDERING
             obj = self._object_at(obj.last + 1)
@@ -306,9 +345,7 @@ class TargetResolver:
             starts = (txn for txn in self._transactions(obj.first) if not isinstance(txn, str) and txn.start)
             return next((txn.logged <= timestamp and txn.last < changes for txn in starts), False)
 
-        found = self._last_where(
-            lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= latest, self._first, self._last
-        )
+        found = self._last_arrived_by(latest)
         if found is not None and not begins_before(found):  # the cluster's clock may have been wrong
             found = None
         if self._flavor is Flavor.MYSQL:
@@ -466,7 +503,7 @@ class TargetResolver:
     ) -> Iterator[_Transaction]:
         """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
-        starts = event_starts(entry, events).tolist()
+        starts, arrived = event_starts(entry, events).tolist(), 1000 * arrival_time(obj, last.index)
         for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
@@ -477,6 +514,7 @@ class TargetResolver:
                 entry, row, following, last.index, checksum, gtid_text(event, checksum) or "", time, uncertainty,
                 max(time, commit.logged), commit.time if is_relayed else None, source,
                 FilePosition(file, starts[row]), FilePosition(file, starts[following] if following else last.end_pos),
+                arrived,
             )  # fmt: skip
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
