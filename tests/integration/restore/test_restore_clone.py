@@ -214,3 +214,19 @@ def test_restore_of_a_clone_continues_after_a_kill_between_any_statements(shop: 
             break
     assert contents(server) == contents(shop.source)
     assert_settled(server)
+
+
+@pytest.mark.long
+def test_newer_dump_is_chosen_only_if_many_binlogs_follow_the_clone_or_it_does_not_fit(pool: Pool) -> None:
+    shop, server = ClonedShop(pool, "mysql-8.4"), pool.server("mysql-8.4", {"server-id": 74})
+    dump = shop.back_up()
+    assert shop.restore(server, dry_run=True).dump.name == shop.clone
+    with mock.patch.object(clone, "_EVENT_MARGIN", 4 * 86_400):
+        assert shop.restore(server, dry_run=True).dump.name == dump
+    rows = ", ".join(["(RANDOM_BYTES(1024))"] * 2000)
+    shop.source.sql("CREATE TABLE shop.noise (b BLOB)", f"INSERT INTO shop.noise VALUES {rows}")
+    shop.archive()
+    shop.source.sql("DROP TABLE shop.noise")
+    shop.archive()
+    dump = shop.back_up()
+    assert shop.restore(server, dry_run=True).dump.name == dump

@@ -1,17 +1,20 @@
-"""Finds the newest backup in the archive that a command can load."""
+"""Chooses the backup in the archive that a command loads."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.archive.format import KeysError, ObjectError
+from kingbus_node.archive.format import KeysError, ObjectError, ObjectMetadata
 from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup, with_verifications
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -24,8 +27,12 @@ from kingbus_node.store.state import LogState
 
 _SHOWN: Final = 3
 _LATER: Final = 3  # backups after the time of a target that are tried first: a replica may lag, or a source be idle
+_EARLIER: Final = 2  # backups before a dump among which a clone is sought. A schedule takes its dump just after one
+_REPLAY_COST: Final = 4  # a rule of thumb: how much longer a stored byte of binlogs takes than one of a dump
+_FEW_BINLOGS: Final = 1 << 20  # stored bytes
 _SLICE: Final = 1 << 20  # bytes. Several stages of a load each keep a copy of a chunk
 _Start = TypeVar("_Start")
+_Chosen = TypeVar("_Chosen")
 _Part = TypeVar("_Part")
 
 
@@ -52,24 +59,33 @@ def choose_backup(
 ) -> tuple[SqlDump | StoredClone, _Start]:
     """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no OperationError, and
     that function's result. Clones count only with a `clone_login`, which the server must accept after its restart.
+    A slightly older clone is preferred to a dump, because it is restored sooner.
 
     Raises OperationError, with the message `if_none` if no backup fits, and StoreError.
     """
     survey = BackupSurvey(catalog, target=None if goal is None else goal.state, tick=session.tick)
+
+    def examine(backup: Backup) -> tuple[ListedBackup, tuple[SqlDump | StoredClone, _Start]]:
+        check_series(session, f"backup {backup.id}", version_number(backup.server_version), Reason.BACKUP)
+        if goal is not None:
+            goal.check(backup)
+        item = survey.judge(backup)
+        start = find_start(item, backup)
+        chosen = _as_input(survey.store, backup, session, clone_login), start
+        # The load would notice a missing part too, but hours later.
+        if not session.observer.dry_run and (item := survey.with_parts(item)).state is BackupState.DAMAGED:
+            raise unusable(item)
+        if wanted is None:
+            item = with_verifications(item, survey.store.verifications(near=[backup.id]))
+        return item, chosen
+
     problems, last_resort, unfit = [], None, ""
-    for backup_id in _likeliest_first(survey.store.ids(), goal) if wanted is None else [wanted]:
+    ids = survey.store.ids() if wanted is None else [wanted]
+    for backup_id in _likeliest_first(ids, goal):
         session.tick()
         try:
             backup = _loadable(survey.store, backup_id, takes_clones=clone_login is not None)
-            check_series(session, f"backup {backup_id}", version_number(backup.server_version), Reason.BACKUP)
-            if goal is not None:
-                goal.check(backup)
-            item = survey.judge(backup)
-            start = find_start(item, backup)
-            chosen = _as_input(survey.store, backup, session, clone_login), start
-            # The load would notice a missing part too, but hours later.
-            if not session.observer.dry_run and (item := survey.with_parts(item)).state is BackupState.DAMAGED:
-                raise unusable(item)
+            item, chosen = examine(backup)
         except NoObjectError:
             continue  # pruned meanwhile
         except OperationError as error:
@@ -79,11 +95,11 @@ def choose_backup(
             if isinstance(error, _UnfitCloneError):
                 unfit = unfit or f"An older backup is used, because {error}."
             continue
-        if wanted is None:
-            item = with_verifications(item, survey.store.verifications(near=[backup_id]))
         if item.state is not BackupState.UNLOADABLE:
             if unfit:
                 session.observer.note_once(unfit)
+            elif clone_login is not None and (clone := _faster_clone(catalog, survey.store, ids, backup)):
+                return _if_usable(partial(examine, clone), session) or chosen
             return chosen
         last_resort = last_resort or chosen
     if last_resort is not None:
@@ -91,6 +107,45 @@ def choose_backup(
     if wanted is not None:
         raise OperationError(f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP)
     raise OperationError(if_none + "".join(f"\n  {problem}" for problem in problems[:_SHOWN]), Reason.BACKUP)
+
+
+def _faster_clone(catalog: ArchiveCatalog, store: BackupStore, ids: list[str], dump: Backup) -> Backup | None:
+    """Return the clone before a dump, if replaying the binlogs between the two should take less time than its load."""
+    if dump.kind is not BackupKind.DUMP or dump.flavor is not Flavor.MYSQL or dump.position:
+        return None
+    with suppress(NoObjectError, ObjectError, ColdObjectError):
+        earlier = map(store.get, reversed(ids[: ids.index(dump.id)][-_EARLIER:]))
+        clone = next((one for one in earlier if one.kind is BackupKind.CLONE), None)
+        if clone is not None and (clone.archive, clone.history) == (dump.archive, dump.history):
+            first, last = (_object_that_reaches(catalog, one) for one in (clone, dump))
+            limit = max(_FEW_BINLOGS, dump.stored_bytes // _REPLAY_COST)
+            if first is not None and last is not None and last.offset - first.offset <= limit:
+                return clone
+    return None
+
+
+def _object_that_reaches(catalog: ArchiveCatalog, backup: Backup) -> ObjectMetadata | None:
+    def is_later(state: LogState) -> bool:
+        if state.metadata.reset_file != backup.history:
+            return state.metadata.reset_file > backup.history
+        return state.executed is not None and not has_reached(backup.at_least, state.executed)
+
+    newest = catalog.newest()
+    return newest and catalog.readable(max(1, catalog.bisect(is_later, 1, newest.last) - 1))
+
+
+def _if_usable(examine: Callable[[], tuple[ListedBackup, _Chosen]], session: DbaSession) -> _Chosen | None:
+    try:
+        item, chosen = examine()
+    except NoObjectError:  # pruned meanwhile
+        return None
+    except OperationError as error:
+        if error.reason is Reason.INTERRUPTED:
+            raise
+        if isinstance(error, _UnfitCloneError):
+            session.observer.note_once(f"A dump is used, because {error}.")
+        return None
+    return None if item.state is BackupState.UNLOADABLE else chosen
 
 
 def unusable(item: ListedBackup) -> OperationError:
