@@ -65,6 +65,7 @@ class Progress(Observer):
         if now - self._printed < (0.5 if self._is_terminal else _LOG_INTERVAL):
             return
         self._printed, (began, base) = now, self._first
+        unit = unit.removesuffix("s") if (total or done) == 1 else unit
         amount = f"{total or done:,} {unit}" if unit else output.size(total or done)
         line = f"{what}: {100 * done // total} % of {amount}" if total else f"{what}: {amount}"
         if total > done > base:

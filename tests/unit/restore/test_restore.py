@@ -217,6 +217,14 @@ def test_archive_end_of_a_lagging_cluster_is_the_event_time(came: list[str]) -> 
         assert text.startswith(format_time(written if came else source.commits[-1][1] // 1000))
 
 
+def test_archive_end_is_the_last_binlog_not_a_later_election() -> None:
+    with (
+        archived(Flavor.MYSQL, ["one", "store", "elected", "store", "elected"]) as (settings, source, directory),
+        closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found,
+    ):
+        assert found.describe_end() == format_time(source.commits[-1][1] // 1000)
+
+
 @pytest.mark.parametrize("apart", [[], ["store"]])
 def test_verified_range_ends_at_the_last_binlog_not_a_later_election(apart: list[str]) -> None:
     with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):

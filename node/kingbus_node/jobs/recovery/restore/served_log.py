@@ -22,7 +22,7 @@ from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
 from kingbus_node.archive.file_index import FileIndex, state_before_files
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
-from kingbus_node.archive.positions import has_position
+from kingbus_node.archive.positions import file_position, has_position
 from kingbus_node.archive.verify import arrival_time, format_time, replay
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
@@ -140,13 +140,26 @@ class Restore:
         """Return the time at which the restored log ends, as text: when its last entry reached the cluster, and also
         when the source wrote it if that was much earlier. Raises StoreError.
         """
-        obj = self.catalog.lookup(self.last)
-        arrived, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
+        arrived, written = self._last_arrival(), 1000 * self.state.timestamp
         return (
-            format_time(arrived)
+            format_time(arrived or written)
             if arrived - written < _MAX_LAG
             else f"{format_time(written)} (received by the cluster at {format_time(arrived)})"
         )
+
+    def _last_arrival(self) -> int:
+        """Return when the last binlog events reached the cluster, in Unix milliseconds; 0 if that is unknown."""
+        catalog, index, end = self.catalog, self.last, file_position(self.state)
+        with contextlib.suppress(ObjectError, ColdObjectError):
+            if self._log.read(index).kind is not Kind.DATA:  # the last objects have only an election or a bootstrap
+                found = catalog.entries(max(1, catalog.bisect(lambda state: file_position(state) == end, 1, index) - 1))
+                if found is None:
+                    return 0
+                data = (header.index for _, header in headers_in(found[1]) if header.kind == Kind.DATA)
+                index = max((one for one in data if one <= found[0].last), default=found[0].last)
+            if (obj := catalog.lookup(index)) is not None:
+                return arrival_time(obj, index)
+        return 0
 
     def open_reader(self) -> contextlib.closing[LogReader]:
         """Return a reader of the served log, which fetches from the archive as it goes."""
