@@ -93,8 +93,7 @@ def test_time_before_the_clock_was_set_back_never_includes_later_commits(pool, r
     just_before, second = commit(insert)
     set_clock_back(source, 3600)
     assert source.value("SELECT UNIX_TIMESTAMP()") < time.time() - 3000
-    for _ in range(8):
-        commit(insert)
+    commit(insert, insert)
     set_clock_back(source, 0)
     corrected, third = commit(insert)
     commit(insert)

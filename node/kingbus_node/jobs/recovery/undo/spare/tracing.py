@@ -108,7 +108,7 @@ class Tracer:
             [image for (image,) in self._db.execute(f"{select} AND {role} = ?", (table.number, transaction))]
             for role in ("remover", "writer")
         )
-        return table.mapped and (RowRun(table.mapped, None, old), RowRun(table.mapped, None, new))
+        return None if table.mapped is None else (RowRun(table.mapped, None, old), RowRun(table.mapped, None, new))
 
     def _cascade(self, transaction: str, parent: TableName, before: _Row, after: _Row | None) -> None:
         for number, reference in self._references_to[parent]:
