@@ -7,13 +7,13 @@ Functions raise ServerError and OperationError.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Self
 
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.dbserver.dba.databases import list_databases
+from kingbus_node.dbserver.dba.databases import has_table, list_databases
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import quote
@@ -43,12 +43,13 @@ class Inventory:
 
     def find_foreign(self, session: DbaSession) -> list[TableName]:
         """Return the server's objects that this inventory does not cover."""
-        present = _list_objects(session)
+        databases = list_databases(session)
         if self.objects is not None:
-            return sorted(present.difference(self.objects))
+            return sorted(_list_objects(session, databases).difference(self.objects))
         fold = str if read_variable(session, "lower_case_table_names") == "0" else str.lower
-        own, foreign = set(map(fold, self.databases)), set(self.foreign)
-        return sorted(name for name in present if name in foreign or fold(str(name.database)) not in own)
+        own = set(map(fold, self.databases))
+        known = _list_objects(session, {str(name.database) for name in self.foreign}).intersection(self.foreign)
+        return sorted(known | _list_objects(session, (name for name in databases if fold(name) not in own)))
 
 
 def record_databases(session: DbaSession, foreign: Sequence[TableName] = ()) -> None:
@@ -59,7 +60,8 @@ def record_databases(session: DbaSession, foreign: Sequence[TableName] = ()) -> 
 def record_objects(session: DbaSession) -> None:
     """Complete the inventory of `record_databases`, once nothing creates objects any more."""
     if (begun := Inventory.read(session)) is not None and begun.objects is None:
-        _save(session, Inventory(list_databases(session), sorted(_list_objects(session).difference(begun.foreign))))
+        databases = list_databases(session)
+        _save(session, Inventory(databases, sorted(_list_objects(session, databases).difference(begun.foreign))))
 
 
 class LoadRecorder:
@@ -94,11 +96,16 @@ def _save(session: DbaSession, inventory: Inventory | None) -> None:
     session.run(journal.attach(journal.Attachment.INVENTORY, inventory))
 
 
-def _list_objects(session: DbaSession) -> set[TableName]:
-    names = ", ".join(quote(name) for name in list_databases(session) if name != UNDO_SCHEMA)
+def _list_objects(session: DbaSession, databases: Iterable[str]) -> set[TableName]:
+    names = ", ".join(quote(name) for name in databases if name != UNDO_SCHEMA)
+    if not names:
+        return set()
+    # Without a data dictionary, a dump drops and creates these tables, so an interrupted load may lack them.
+    stores = {"ROUTINE": "mysql.proc", "EVENT": "mysql.event"}
+    programs = [kind for kind in stores if session.dialect.has_data_dictionary or has_table(session, stores[kind])]
     return {
         TableName(*row)
-        for kind in (("TABLE", "ROUTINE", "EVENT") if names else ())
+        for kind in ("TABLE", *programs)
         for row in session.query(
             f"SELECT {kind}_SCHEMA, {kind}_NAME FROM information_schema.{kind}S WHERE {kind}_SCHEMA IN ({names})"
         )

@@ -59,6 +59,7 @@ from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof,
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.util.suggestions import suggest
 
 _SOURCE_SEMI_SYNC: Final = frozenset({"rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"})
 
@@ -359,7 +360,7 @@ class NewReplica:
         if is_backup_id(plan.record.backup):  # a comparison would read all of the source
             report = stored_report(plan.record.backup)
             report.remarks.append(
-                f"To compare them with the source's, run `kingbus replicas verify {session.address}`."
+                f"To compare them with the source's, run {suggest('replicas verify', session.address)}."
             )
         else:
             report = FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
