@@ -79,8 +79,8 @@ def _number(value: object) -> float:
 
 
 def test_incompatible_crd_changes_are_listed_in_changelog() -> None:
-    warning = changes().partition("### Added")[0]
-    assert warning.startswith("### Before you upgrade")
+    warning = changes().partition("### Before you upgrade")[2].partition("\n### ")[0]
+    assert warning.strip()
     fields = {path.rpartition(".")[2] for path in narrowed(spec(RELEASED), spec(definition()))}
     undocumented = {name for name in fields if f"`{name}`" not in warning}
     assert undocumented == set(), "take it back, or name it in CHANGELOG.md under **Before you upgrade**"
