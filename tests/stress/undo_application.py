@@ -45,13 +45,15 @@ KEY_SHIFT = 10_000
 TRIGGERED = "items"
 PLAIN = "products"
 """The table without triggers and foreign keys."""
-RETYPING = ("MODIFY name VARCHAR(300)", "MODIFY price BIGINT", "MODIFY state ENUM('new', 'paid', 'sent')")
-"""Harmless migrations for which the binlog may lack the old character set, sign or members."""
+RETYPING = ("MODIFY name VARCHAR(300)", "MODIFY price BIGINT")
+"""Harmless migrations for which the binlog may lack the old character set or sign."""
+APPENDING = "MODIFY state ENUM('new', 'paid', 'sent')"
 HARMLESS = (
     "ADD colour VARCHAR(9)",
     "ADD rating INT NOT NULL DEFAULT 7 AFTER id",
     "ADD region VARCHAR(9) NOT NULL DEFAULT 'é' FIRST, ADD ratio DOUBLE DEFAULT 0.1",
     *RETYPING,
+    APPENDING,
     "MODIFY stock INT COMMENT 'on hand'",
     "MODIFY cost DECIMAL(14, 4)",
     "ADD INDEX (name)",
@@ -238,6 +240,21 @@ class Application:
             self._both(f"UPDATE {table} SET {change} WHERE {self._some(table, 16)}")
             if table in _LEAVES and (intact := self._keys(table, "own.price > 0 AND own.parent <=> twin.parent")):
                 self._both(f"DELETE FROM {table} WHERE id = {self._dice.choice(intact)}")
+
+    def delete_elsewhere(self, table: str) -> None:
+        """Rightly delete a row in other tables than that of a mistake, also in those that its cascades reach."""
+        for other in (name for name in _LEAVES if name != table):
+            if intact := self._keys(other, "own.price > 0 AND own.parent <=> twin.parent"):
+                self._both(f"DELETE FROM {other} WHERE id = {self._dice.choice(intact)}")
+
+    def repair(self, table: str) -> None:
+        """Give one wrongly updated row its old price by hand, and delete another."""
+        fixed, deleted = self._dice.sample(self._keys(table, f"own.weight = {_WRONG_WEIGHT}"), 2)
+        self._run(self.name, f"UPDATE {table} SET price = id WHERE id = {fixed}")
+        self._both(f"DELETE FROM {table} WHERE id = {deleted}")
+
+    def save_all(self, table: str) -> None:
+        self._both(f"UPDATE {table} SET {self._save()}")
 
     def migrate(self, table: str, changes: Sequence[str]) -> None:
         """Alter a table and those that refer to it."""

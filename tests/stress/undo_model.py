@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 Row = Mapping[str, object]
@@ -61,17 +61,17 @@ class _BlockedError(Exception):
         self.row, self.kind = row, kind
 
 
-def undo(changes: Sequence[Change], tables: Tables) -> Outcome:
-    """Take back `changes`, which are in the order in which they were made, from `tables` as they are now."""
+def undo(changes: Sequence[Change], tables: Tables, rekeyed: Collection[str]) -> Outcome:
+    """Take back `changes`, which are in the order in which they were made, from `tables` as they are now.
+    `rekeyed`: the tables in which later work has changed a key.
+    """
     numbered = list(zip(_number_rows(changes), changes, strict=True))
     conflicts: dict[int, Conflict] = {}
     while True:
         result = {name: list(rows) for name, rows in tables.items()}
         kept = [(row, change) for row, change in numbered if row not in conflicts]
         try:
-            for row, change in reversed(kept):
-                if kind := _take_back(change, result[change.table]):
-                    raise _BlockedError(row, kind)
+            kept = _take_all_back(kept, result, rekeyed)
             _check_foreign_keys(kept, [(row, change) for row, change in numbered if row in conflicts], result)
         except _BlockedError as blocked:
             own = [change for row, change in numbered if row == blocked.row]
@@ -93,6 +93,36 @@ def _number_rows(changes: Sequence[Change]) -> list[int]:
         numbers.append(row if exists == (change.before is not None) else number)  # or later work has come between
         rows[change.table, _identity(change.images[-1])] = numbers[-1], change.after is not None
     return numbers
+
+
+def _take_all_back(changes: _Numbered, result: Mapping[str, list[Row]], rekeyed: Collection[str]) -> _Numbered:
+    """Take changes back, newest first. Return those that had something to undo. Raises _BlockedError."""
+    undone, deleted, repaired = [], set(), {}
+    for index, (row, change) in reversed(list(enumerate(changes))):
+        rows, (_, before, after) = result[change.table], change
+        current = after and next((one for one in rows if _identity(one) == _identity(after)), None)
+        if after is None and row in deleted:
+            raise _BlockedError(row, "row_gone")
+        has_one_key = after and KEY in after and (before or after)[KEY] == after[KEY]
+        if current is None and has_one_key and change.table not in rekeyed:
+            deleted.add(row)
+            continue
+        if current and before:
+            older = [one for number, one in changes[: index + 1] if number == row]
+            columns = repaired.setdefault(row, set())
+            for name in change.columns - {TOUCHED} if all(len(one.images) == 2 for one in older) else ():
+                if after[name] != current[name] == next(one for one in older if name in one.columns).before[name]:
+                    columns.add(name)
+            if columns & change.columns:
+                later = {TOUCHED} if current.get(TOUCHED) != after.get(TOUCHED) else set()
+                same = {name: current[name] for name in columns | later}
+                change = Change(change.table, {**before, **same}, {**after, **same})
+                if not change.columns:
+                    continue
+        if kind := _take_back(change, rows):
+            raise _BlockedError(row, kind)
+        undone.append((row, change))
+    return undone[::-1]
 
 
 def _take_back(change: Change, rows: list[Row]) -> str:

@@ -3,6 +3,7 @@
 1. After exit code 0, the database equals its twin, except for a row that was skipped.
 2. A refusal, a conflict and a second run change nothing, and log nothing.
 3. Only a doubtful migration may be refused for good. Where the binlog lacks rows, the refusal must name --spare.
+4. After a refusal or a conflict, the next command is the one that Kingbus has printed.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from support.random_data.session import RawSession
 from support.servers.archives import last_gtid, wait_gtids_archived
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report
+from support.servers.undo_site import advised_undo
 from unit.cli.runner import kingbus
 
 from kingbus_node.demo.dba import Dba, backup_arguments, undo_arguments
@@ -36,7 +38,6 @@ from stress.undo_application import (
     HARMLESS,
     KEY_SHIFT,
     LOGGING,
-    ORM_COLUMNS,
     PLAIN,
     RETYPING,
     TRIGGERED,
@@ -136,6 +137,10 @@ class Twins:
         _assert_same(app.read(app.twin), app.read(app.name), "the twins differ before the mistake")
         arguments = [*self._make_mistakes(scenario), *self._column_options(scenario)]
         app.work()
+        if scenario.accident in (Accident.UPDATE, Accident.ORM) and scenario.table != TRIGGERED:
+            app.repair(scenario.table)
+        if scenario.accident is Accident.ORM:  # or there might be no conflict
+            app.save_all(scenario.table)
         if scenario.migrations:
             app.migrate(scenario.table, scenario.migrations)
             app.work()
@@ -143,17 +148,21 @@ class Twins:
         key = app.collide(scenario.table) if scenario.has_conflict else None
         arguments += ["--batch-rows=2"] if scenario.is_killed else []
         is_killed = scenario.is_killed and key is None
+        arguments = undo_arguments(self._node, *arguments, "--config=kingbus.yaml", "--yes", "-o", "json")
         result = self._undo(arguments, is_killed=is_killed and not scenario.may_need_spare)
-        if result["action"] == "refused" and scenario.may_need_spare:
-            advice = result["stderr"].rpartition("binlogs undo")[2]
-            assert scenario.may_be_refused or "--spare" in advice, "the refusal does not name --spare"
-            arguments += [f"--spare=127.0.0.1:{self._spare.port}", "--config=kingbus.yaml"]
+        if result["action"] == "refused" and scenario.may_need_spare and (advice := advised_undo(result["stderr"])):
+            assert "--spare" in advice, "the refusal does not name --spare"
+            arguments = [f"127.0.0.1:{self._spare.port}" if word == "HOST:PORT" else word for word in advice]
             result = self._undo(arguments, is_killed=is_killed)
             self.seen["with --spare"] += 1
         if result["action"] == "refused":
             assert scenario.may_be_refused, "the undo was refused"
             self.seen["refused"] += 1
             return
+        if scenario.accident is Accident.ORM:
+            assert result["suggested_options"], "the conflicts do not suggest --keep-column"
+            arguments = advised_undo(result["stderr"])
+            result = self._undo(arguments, is_killed=is_killed)
         if key is not None:
             self._resolve(scenario, key, arguments, result)
         else:
@@ -168,23 +177,21 @@ class Twins:
         start = _next_second() if scenario.by_search else ""
         # A search tells right updates from wrong ones only by their columns, which only whole rows show.
         has_updates = not scenario.by_search or (scenario.accident is Accident.RELEASE and scenario.logging == "row")
-        by_type = scenario.table != TRIGGERED  # --type would leave the rows that its triggers have inserted
         for _ in range(scenario.transactions):
             app.make_mistake(scenario.accident, scenario.table)
             gtids.append(last_gtid(self._source))
             if has_updates:
                 app.work()
-            elif by_type:
+            else:
                 app.add_rows()
+                app.delete_elsewhere(scenario.table)
         if not scenario.by_search:
             return self._dice.sample(gtids, len(gtids))
-        types = [f"--type={_SEARCHED_TYPES[scenario.accident]}"] if by_type else []
-        return [f"--table={app.name}.*", f"--time={start}", f"--until={_next_second()}", *types]
+        changes = [f"--table={app.name}.{scenario.table}", f"--type={_SEARCHED_TYPES[scenario.accident]}"]
+        return [*changes, f"--time={start}", f"--until={_next_second()}"]
 
     def _column_options(self, scenario: Scenario) -> list[str]:
         prefix = self._dice.choice(["", f"{self._app.name}.{scenario.table}."])
-        if scenario.accident is Accident.ORM:
-            return [f"--keep-column={prefix}{column}" for column in ORM_COLUMNS]
         if scenario.accident is Accident.RELEASE:
             return [f"--column={prefix}{column}" for column in WRONG_COLUMNS]
         return []
@@ -198,7 +205,7 @@ class Twins:
         # On a spare server, a delete and an insert look like a new key, of which no half may be skipped.
         if scenario.table == PLAIN and not (scenario.accident is Accident.SCRIPT and scenario.may_need_spare):
             app.accept(key)
-            result = self._undo([*arguments, "--skip-conflicts"], is_killed=scenario.is_killed)
+            result = self._undo(advised_undo(result["stderr"]), is_killed=scenario.is_killed)
             saved = (self._dba.directory / result["saved_to"]).read_text().splitlines()
             assert {json.loads(line)["key"]["id"] for line in saved} == {key}
         else:
@@ -207,9 +214,9 @@ class Twins:
         assert result["action"] in ("undone", "unchanged")
         self.seen["conflicts"] += 1
 
-    def _undo(self, arguments: Sequence[str], *, is_killed: bool = False) -> dict[str, Any]:
+    def _undo(self, command: Sequence[str], *, is_killed: bool = False) -> dict[str, Any]:
         """Run an undo, and check what its exit code promises. Return its JSON and, as "stderr", its messages."""
-        app, command = self._app, undo_arguments(self._node, *arguments, "--yes", "-o", "json")
+        app = self._app
         before, gtids = app.read(app.name), executed_gtids(self._source)
         for has_written in (False, True) if is_killed else ():
             self._kill(command, after_a_write=has_written)

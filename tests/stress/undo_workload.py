@@ -90,6 +90,8 @@ class Workload:
         self.tables = {table.name: table for table in _random_tables(dice)}
         self.written = [table for table in self.tables.values() if table.values]
         """The tables that statements write, unlike `audit`, which triggers do."""
+        self.rekeyed: set[str] = set()
+        """The tables in which `work_across` has changed a key."""
         self.statements: list[str] = []
         """All that has run, for the report of a failure."""
         self.run(f"SET sql_mode = '{LAX_MODE}'", f"CREATE DATABASE {DATABASE}", f"USE {DATABASE}")
@@ -202,7 +204,10 @@ class Workload:
                     f"DELETE FROM {name} = {parent}" for name in ("children WHERE parent", "parents WHERE id")
                 ]
             for statement in statements:
-                self._try(statement)
+                if not re.match(r"UPDATE \w+ SET (id|k) =", statement):
+                    self._try(statement)
+                elif any(one.table == table.name and KEY in one.columns for one in self._changes(table, statement)):
+                    self.rekeyed.add(table.name)
 
     def _any_statements(self, table: Table, known: Sequence[Change], odds: float, *, single: bool = False) -> list[str]:
         """Return one or two statements. They are for a row of the `known` changes with those odds."""

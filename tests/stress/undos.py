@@ -127,6 +127,7 @@ class Undos:
     def _check_mistake(self, way: Round) -> str:
         dice, workload = self._dice, self._workload
         workload.fill()
+        workload.rekeyed.clear()
         tables = [table for table in workload.written if not way.as_owner or self._suits_sql(table)]
         changes, gtids = [], []
         for _ in range(way.transactions):
@@ -139,12 +140,13 @@ class Undos:
         dice.shuffle(gtids)
         (self._dba.directory / "my.cnf").write_text(f"[client]\nuser = {_OWNER if way.as_owner else 'root'}\n")
         arguments = [*gtids, *dice.choice([[], ["--batch-rows=7"]])]
-        names = sorted({change.table for change in changes})
+        causes = {WITH_TRIGGERS[1]: WITH_TRIGGERS[0]}  # the rows of a trigger belong to its table
+        names = sorted({causes.get(change.table, change.table) for change in changes})
         dice.shuffle(names)
         conflicts = 0
         for group in (names[::2], names[1::2]) if way.by_table else (names,):
             selection = [f"--table={DATABASE}.{name}" for name in group] if way.by_table else []
-            selected = [change for change in changes if change.table in group]
+            selected = [change for change in changes if causes.get(change.table, change.table) in group]
             conflicts += self._check_undo([*arguments, *selection], selected, has_dry_run=way.has_dry_run)
         if way.is_repeated:
             workload.work_across(changes, 10)
@@ -158,10 +160,10 @@ class Undos:
 
     def _check_undo(self, arguments: list[str], changes: Sequence[Change], *, has_dry_run: bool = False) -> int:
         """Undo a mistake, if need be with --skip-conflicts. Return the number of conflicts."""
-        expected = undo_model.undo(changes, self._workload.read())
+        expected = undo_model.undo(changes, self._workload.read(), self._workload.rekeyed)
         if has_dry_run:
             sql = self._run_without_effect([*arguments, "--dry-run"], _CONFLICTS if expected.conflicts else 0)
-            assert expected.conflicts or all(change.table in sql for change in changes)
+            assert expected.undone < len(changes) or all(change.table in sql for change in changes)
         arguments = [*arguments, "--yes", "-o", "json"]
         if expected.conflicts:
             result = json.loads(self._run_without_effect(arguments, _CONFLICTS))

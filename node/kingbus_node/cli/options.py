@@ -124,11 +124,11 @@ node_file_option = click.option(
 """Passes the file, or None, to the command as ``config``, which `job.with_job` takes."""
 
 
-def table_option(purpose: str) -> Callable[[_Command], _Command]:
-    """Return a decorator that passes valid patterns to the command as ``tables``. `purpose` begins the help."""
+def table_option(purpose: str, flag: str = "--table", name: str = "tables") -> Callable[[_Command], _Command]:
+    """Return a decorator that passes valid patterns to the command as `name`. `purpose` begins the help."""
     forms = "shop.orders, 'shop.*', or orders in any database. * is the only wildcard. Repeatable."
     return click.option(
-        "--table", "tables", metavar="PATTERN", multiple=True, callback=_check_patterns, help=f"{purpose}: {forms}"
+        flag, name, metavar="PATTERN", multiple=True, callback=_check_patterns, help=f"{purpose}: {forms}"
     )
 
 

@@ -18,6 +18,12 @@ from kingbus_node.jobs.recovery.undo import plan
 ROWS = "INSERT INTO t (id, a, b) VALUES (1, 1, 1), (2, 2, 2), (3, 3, 3)"
 TABLE = f"CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT); {ROWS}"
 BOTH = "UPDATE t SET a = a + 10, b = b + 10"
+VERSIONED = f"{TABLE}; ALTER TABLE t ADD version INT DEFAULT 0"
+SAVE = "UPDATE t SET version = version + 1"
+AUDITED = f"{TABLE}; CREATE TABLE audit (n INT AUTO_INCREMENT KEY, what TEXT); " + "; ".join(
+    f"CREATE TRIGGER on_{kind} {when} {kind} ON t FOR EACH ROW INSERT INTO audit (what) VALUES ('{kind}')"
+    for when, kind in (("BEFORE", "delete"), ("AFTER", "update"), ("AFTER", "insert"))
+)
 SHAPES = {
     "generated": "id INT PRIMARY KEY, a INT, b INT, g INT AS (a * b) STORED, h INT AS (b + 1) STORED, "
     "v INT AS (a + 1), KEY (g), KEY (v), CHECK (a < 99 + b)",
@@ -140,30 +146,85 @@ def test_types_are_undone_one_after_the_other(site):
     assert values(site) == [(1, 1, 1), (2, 2, 2), (3, 3, 3)]
 
 
+def audit(site):
+    return [what for (what,) in site.run("SELECT what FROM audit ORDER BY n")]
+
+
+def test_rows_of_triggers_are_undone_with_the_statement_that_fired_them(site):
+    site.run(AUDITED)
+    names = site.mistake(
+        f"BEGIN; INSERT INTO audit (what) VALUES ('direct'); DELETE FROM t WHERE id = 3; {BOTH} WHERE id = 1; "
+        "INSERT INTO t VALUES (4, 4, 4); DELETE FROM t WHERE id = 2; COMMIT"
+    )
+    with after_first_batch(interrupt):
+        site.undo(*names, "--type=delete", "--batch-rows=2", code=1)
+    for options, rows, left in (
+        (["--table=d.t", "--type=delete"], 2, ["direct", "update", "insert"]),
+        (["--table=d.t", "--type=insert"], 2, ["direct", "update"]),
+        (["--type=insert"], 1, ["update"]),
+        (["--table=d.t", "--keep-table=audit"], 1, ["update"]),
+        ([], 1, []),
+    ):
+        result = site.undo(*names, *options)
+        assert (result["rows"], result["rows_deleted_since"], audit(site)) == (rows, 0, left)
+    assert values(site) == [(1, 1, 1), (2, 2, 2), (3, 3, 3)]
+
+
+def test_rows_of_triggers_do_not_widen_a_search(site):
+    site.run(AUDITED)
+    since = f"--time=@{now(site)}"
+    site.run(f"INSERT INTO t VALUES (4, 4, 4); {BOTH} WHERE id = 1")
+    assert site.undo(since, "--table=d.*", "--type=insert")["transactions"] == 1
+    assert audit(site) == ["update"]
+    site.undo(since, "--table=d.audit")
+    assert (audit(site), values(site)) == ([], [(1, 11, 11), (2, 2, 2), (3, 3, 3)])
+
+
+def test_statement_of_two_types_with_triggers_is_undone_only_whole(site):
+    site.run(AUDITED)
+    before, names = site.rows(), site.mistake("REPLACE INTO t VALUES (1, 0, 0)")
+    site.follow_advice(site.undo(*names, "--type=delete", code=3))
+    assert site.rows() == before
+
+
 @pytest.mark.parametrize(
-    ("mistake", "later", "counts", "suggested"),
+    ("mistake", "later", "is_suggested"),
     [
-        (BOTH, "UPDATE t SET b = 0, a = IF(id = 1, 0, a)", {"d.t.b": 3, "d.t.a": 1}, ["--keep-column", "d.t.b"]),
-        ("UPDATE t SET b = 9", "UPDATE t SET b = 0", {"d.t.b": 3}, []),
-        (BOTH, "UPDATE t SET b = 0 WHERE id = 1; INSERT INTO t VALUES (4, 1, 4)", {"d.t.b": 1}, []),
+        (f"{SAVE}, a = -a", f"{SAVE}, a = IF(id = 1, 0, a)", True),
+        (f"{SAVE}, a = -a", "UPDATE t SET a = a - 10", False),
+        (SAVE, SAVE, False),
+        ("UPDATE t SET version = 7, a = -a", SAVE, False),
+        (f"{SAVE}, a = -a", f"{SAVE} WHERE id = 1; INSERT INTO t VALUES (4, 1, 4, 0)", False),
     ],
 )
-def test_keeping_a_column_is_suggested_only_if_it_helps(site, mistake, later, counts, suggested):
-    site.run(f"{TABLE}; ALTER TABLE t ADD UNIQUE (a)")
+def test_keeping_a_column_is_suggested_only_if_it_helps_and_leaves_no_damage(site, mistake, later, is_suggested):
+    site.run(f"{VERSIONED}, ADD UNIQUE (a)")
     names = site.mistake(mistake)
     site.run(later)
     result = site.undo(*names, code=4)
-    assert (result["conflict_columns"], result["suggested_options"]) == (counts, suggested)
-    assert ("--keep-column d.t.b" in result["stderr"]) == bool(suggested)
+    assert result["suggested_options"] == (["--keep-column", "d.t.version"] if is_suggested else [])
+    assert ("--keep-column d.t." in result["stderr"]) == is_suggested
+
+
+def test_conflicts_show_what_each_option_leaves_unrestored(site):
+    site.run(VERSIONED)
+    names = site.mistake(f"{SAVE}, a = 0")
+    site.run("UPDATE t SET a = 7 WHERE id = 1")
+    result = site.undo(*names, code=4)
+    assert result["conflict_columns"] == {"d.t.a": 1}
+    assert "--skip-conflicts: 1 value of d.t.a, 1 value of d.t.version\n" in result["stderr"]
+    assert "damaged values): 3 values of d.t.a\n" in result["stderr"]
+    site.follow_advice(result)
+    assert values(site) == [(1, 7, 1), (2, 2, 2), (3, 3, 3)]
 
 
 def test_undo_that_stopped_midway_continues_with_the_suggested_option(site):
-    site.run(TABLE)
-    names = site.mistake(BOTH)
-    with after_first_batch(lambda: site.run("UPDATE t SET b = 0 WHERE id = 2")):
+    site.run(VERSIONED)
+    names = site.mistake(f"{SAVE}, a = 0")
+    with after_first_batch(lambda: site.run(f"{SAVE} WHERE id = 2")):
         stopped = site.undo(*names, "--batch-rows=1", code=4)
-    site.undo(*names, *stopped["suggested_options"])
-    assert values(site) == [(1, 1, 11), (2, 2, 0), (3, 3, 3)]
+    site.follow_advice(stopped)
+    assert site.run("SELECT a, version FROM t ORDER BY id") == [(1, 1), (2, 2), (3, 0)]
 
 
 def test_skipped_rows_are_said_to_stay_skipped(site):

@@ -83,9 +83,11 @@ WITH_SIGNS_AND_CHARSETS = {
     "char": Case("CHAR(3)", "'ä'", "MODIFY c VARCHAR(9)"),
     "binary": Case("BINARY(3)", "'a'", "MODIFY c VARBINARY(9)"),
 }
-WITH_NAMES = {
+APPENDED = {
     "enum": Case("ENUM('a', 'ü')", "'ü'", "MODIFY c ENUM('a', 'ü', 'c')"),
     "set": Case("SET('a', 'b')", "'a,b'", f"MODIFY c SET{tuple('abcdefghi')}"),
+}
+WITH_NAMES = {
     "swapped": Case("SMALLINT", "7", "MODIFY c SMALLINT AFTER n"),
     "dropped_beside_its_like": Case("SMALLINT", "7", "DROP c"),
 }
@@ -173,12 +175,17 @@ def test_undo_refuses_what_the_default_metadata_leaves_open(site):
     assert_refused(site, HARMFUL | WITH_NAMES | ({} if logs_signs(site) else WITH_SIGNS_AND_CHARSETS))
 
 
+def test_earlier_ddl_shows_that_members_were_only_appended(site):
+    site.undo(*play(site, APPENDED))
+    assert_equal_to_twins(site)
+
+
 def test_full_row_metadata_settles_members_and_positions(site):
     if site.release == "mysql-5.7":
         pytest.skip("MySQL 5.7 has no binlog_row_metadata")
     site.run("SET GLOBAL binlog_row_metadata = FULL")
     try:
-        site.undo(*play(site, WITH_NAMES | WITH_SIGNS_AND_CHARSETS | AFTER_5_7))
+        site.undo(*play(site, APPENDED | WITH_NAMES | WITH_SIGNS_AND_CHARSETS | AFTER_5_7))
         assert_equal_to_twins(site)
         assert_refused(site, {name: HARMFUL[name] for name in ("reordered", "recoded")})
     finally:

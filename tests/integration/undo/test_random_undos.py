@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from stress.undo_application import HARMLESS, PLAIN, Accident
+from stress.undo_application import APPENDING, HARMLESS, PLAIN, Accident
 from stress.undo_twins import Scenario, Twins
 from stress.undos import Undos
 from support.servers.chain import SOURCE
@@ -15,6 +15,9 @@ SCENARIOS = (
     Scenario(Accident.RELEASE, "customers", transactions=2, migrations=HARMLESS[:3], by_search=True),
     Scenario(Accident.ORM, "items", "mixed", transactions=2),
     Scenario(Accident.CASCADE, "customers", "minimal", migrations=HARMLESS),
+    Scenario(Accident.CASCADE, "orders", transactions=2, by_search=True),
+    Scenario(Accident.DELETE, "items", migrations=[APPENDING], by_search=True),
+    Scenario(Accident.UPDATE, PLAIN, transactions=2, has_conflict=True),
     Scenario(Accident.TRUNCATE, PLAIN, has_conflict=True),
     Scenario(Accident.DROP, "items", "mixed"),
 )

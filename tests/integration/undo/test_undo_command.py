@@ -196,7 +196,27 @@ CASES = {
         TABLE, "INSERT INTO t VALUES (4, 4, 'd'), (5, 5, 'e')", "UPDATE t SET s = 'D' WHERE id = 4", ("changed",),
         "INSERT INTO t VALUES (4, 4, 'D')",
     ),
-    "row-gone": Case(TABLE, UPDATE, "DELETE FROM t WHERE id = 2", ("row_gone",)),
+    "rows-deleted-since": Case(
+        TABLE, f"INSERT INTO t (id) VALUES (4); {UPDATE}; {UPDATE}",
+        "SET binlog_format = STATEMENT; DELETE FROM t WHERE id IN (2, 4); UPDATE t SET s = 'z' WHERE id = 1",
+    ),
+    **{
+        f"new-key-in-{form}-format": Case(
+            TABLE, UPDATE, f"SET binlog_format = {form}; UPDATE t SET id = 9 WHERE id = 2", ("row_gone",),
+            "UPDATE t SET id = 9, n = 12 WHERE id = 2",
+        )
+        for form in ("row", "statement")
+    },
+    "new-key-by-a-cascade": Case(
+        f"{TABLE}; CREATE TABLE c (t INT KEY, n INT, FOREIGN KEY (t) REFERENCES t (id) ON UPDATE CASCADE); "
+        "INSERT INTO c VALUES (1, 1), (2, 2)", "UPDATE c SET n = 0", "UPDATE t SET id = 9 WHERE id = 2", ("row_gone",),
+        "UPDATE t SET id = 9 WHERE id = 2; UPDATE c SET n = 0 WHERE t = 9",
+    ),
+    "repaired-by-hand": Case(GENERATED, f"{UPDATE}, m = m + 1; {UPDATE}, m = m + 1", "UPDATE t SET n = 2 WHERE id = 2"),
+    "intermediate-value": Case(TABLE, f"{UPDATE}; {UPDATE}", "UPDATE t SET n = 12 WHERE id = 2", ("changed",)),
+    "inserted-again-by-hand": Case(
+        FAMILY.format(""), "DELETE FROM c; DELETE FROM p", "INSERT INTO p VALUES ('a', 1)", kept="",
+    ),
     "keys-exist-again": Case(
         TABLE, "DELETE FROM t", "INSERT INTO t VALUES (1, 0, NULL), (9, 0, 'B')", ("key_exists", "key_exists"),
         "DELETE FROM t WHERE id < 3; INSERT INTO t VALUES (1, 0, NULL), (9, 0, 'B')",
@@ -266,6 +286,18 @@ def test_dry_run_prints_sql_that_has_the_same_effect(site, name):
     assert "BINLOG" not in script
 
 
+def test_rows_that_need_no_undo_are_counted_and_recorded_as_done(site):
+    site.run(TABLE)
+    names = site.mistake(UPDATE)
+    site.run("UPDATE t SET n = 1 WHERE id = 1; DELETE FROM t WHERE id = 2")
+    result = site.undo(*names, "--batch-rows=1")
+    assert (result["rows"], result["rows_already_restored"], result["rows_deleted_since"]) == (1, 1, 1)
+    assert site.run("SELECT id, n FROM t ORDER BY id") == [(1, 1), (3, 3)]
+    site.run(UPDATE)
+    with site.unchanged():
+        site.undo(*names)
+
+
 def test_dry_run_is_readable(site):
     site.run(TABLE)
     names = site.mistake("BEGIN; UPDATE t SET n = 5 WHERE id = 2; DELETE FROM t WHERE id = 1; COMMIT")
@@ -329,7 +361,7 @@ def test_refusal_names_its_reason_and_the_way_out(site, name):
         command = shlex.join(["kingbus", *site.arguments(*names, "--yes", "-o", "json"), "--spare", "HOST:PORT"])
     else:
         command = f"kingbus restore --into HOST:PORT --table d.t --before-gtid {names[0]}"
-    assert f"`{command}`" in result["stderr"]
+    assert f"`{command}" in result["stderr"]
 
 
 def test_advice_names_every_table_that_a_cascade_reaches(mariadb):
@@ -460,7 +492,8 @@ def test_second_run_names_the_way_on_if_the_undo_was_undone(site):
 
     (taken_back,) = undo(*undo(*names))
     with site.unchanged():
-        again = f"kingbus binlogs undo {taken_back} --admin http://127.0.0.1:{site.node.admin_port}"
+        login = f"--defaults-file={site.directory}/root.cnf"
+        again = f"kingbus binlogs undo {taken_back} {login} --admin http://127.0.0.1:{site.node.admin_port}"
         assert site.command(*names).stdout.endswith(f"To repeat it: {again}\n")
     undo(taken_back)
     assert site.undo(*names)["taken_back_by"] == []

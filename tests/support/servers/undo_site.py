@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import shlex
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +24,12 @@ MARIADB = ["mariadb-10.11", "mariadb-11.8"]
 def rows_of(server):
     """Return the rows of each table. MySQL 5.7's checksum of a table with JSON changes by itself."""
     return {table: rows for table, (rows, _) in contents(server, "d").items()}
+
+
+def advised_undo(messages):
+    """Return the words after ``kingbus`` of the undo that the messages end with, or None."""
+    found = re.search(r"`kingbus (binlogs undo .*)`$", messages.strip())
+    return found and shlex.split(found[1])
 
 
 @dataclass
@@ -111,6 +119,11 @@ class UndoSite:
         result = self.command(*arguments, "--yes", "-o", "json", user=user)
         assert result.exit_code == code, result.output
         return json.loads(result.stdout or "{}") | {"stderr": result.stderr}
+
+    def follow_advice(self, result):
+        """Run the command that a failed `undo` has printed."""
+        done = kingbus(*advised_undo(result["stderr"]))
+        assert done.exit_code == 0, done.output
 
     def rows(self):
         return rows_of(self.source)

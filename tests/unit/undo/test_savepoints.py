@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from contextlib import closing
+from hashlib import sha256
 
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
+from kingbus_node.jobs.recovery.undo.origin import StatementShape
 from kingbus_node.jobs.recovery.undo.records import DELETES, ProgressRecord, column_scope
 
 PREFIX = "kingbus_undo_ce632ef8d4467f433e646863"
@@ -15,7 +17,7 @@ PREFIX = "kingbus_undo_ce632ef8d4467f433e646863"
 
 def names(left, **fields):
     origin = Origin(Transaction("0-1-5", b""), FilePosition("binlog.000001", 4), True, 0, 1)
-    with closing(Mistake(())) as mistake:
+    with closing(Mistake()) as mistake:
         return list(mistake.savepoint_names({Part(origin, TableName("shop", "orders"), **fields): left}))
 
 
@@ -29,6 +31,14 @@ def test_savepoint_of_a_difference_keeps_its_name():
 
 def test_savepoints_of_chosen_columns_keep_their_names():
     assert names(17, scope=DELETES | column_scope(1) | column_scope(60)) == [f"{PREFIX}_11_0_a", f"{PREFIX}_11_2_40"]
+
+
+def test_savepoint_of_one_shape_of_statement_keeps_its_name():
+    shape = StatementShape(
+        ((TableName("shop", "users"), ChangeKind.DELETE), (TableName("shop", "orders"), ChangeKind.UPDATE))
+    )
+    digest = sha256(b"0-1-5 shop.orders update,shop.users delete\0shop\0orders").hexdigest()[:24]
+    assert names(17, shape=shape) == [f"kingbus_undo_{digest}_17"]
 
 
 def test_widest_scope_fits_identifiers_and_is_read_back():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 import time
 from collections.abc import Sequence
 from itertools import pairwise
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern
+from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern, TablePattern
 from kingbus_node.cli.binlogs.criteria import (
     column_option,
     parse_criteria,
@@ -47,24 +46,31 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 
 @click.command()
 @click.argument("transactions", metavar="[GTID]...", nargs=-1)
-@table_option("Undo only the changes to this table")
+@table_option("Undo only the changes to this table, with the effects of their triggers and cascades")
+@table_option("Leave this table as it is, even if a trigger or a cascade has changed it", "--keep-table", "kept_tables")
 @column_option("--column", "columns", "Undo only the updates of this column")
-@column_option("--keep-column", "kept", "Neither compare nor update this column")
+@column_option("--keep-column", "kept", "Leave this column as it is in updated rows, and ignore later changes to it")
 @type_option
 @time_option
 @until_option
+@click.option(
+    "--whole-transactions", is_flag=True,
+    help="Use --table, --type and --column only to find transactions, and undo all changes of those transactions.",
+)  # fmt: skip
 @defaults_file_option
 @source_option
 @click.option(
-    "--skip-conflicts", is_flag=True, help="Leave the rows that later work is in the way of, and save a list of them."
+    "--skip-conflicts",
+    is_flag=True,
+    help="Skip rows that were changed again after the mistake, and save a list of them in --save-dir.",
 )
 @click.option(
     "--save-dir", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path), default=".",
-    show_default=True, help="The directory for that list.",
+    show_default=True, help="The directory for the list of conflicting rows.",
 )  # fmt: skip
 @click.option(
     "--accept-cascades", is_flag=True,
-    help="Undo what was logged, although a foreign key may have changed further rows, which stay as they are.",
+    help="Undo only the rows in the binlog. Rows that a cascading foreign key has deleted or updated are not restored.",
 )  # fmt: skip
 @click.option(
     "--batch-rows", metavar="N", type=click.IntRange(1, 50_000), default=10_000, show_default=True,
@@ -72,14 +78,18 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 )  # fmt: skip
 @click.option(
     "--spare", type=ServerAddress(),
-    help="An empty server with a binlog, on which a backup gives what the binlog lacks. A dry run uses it too.",
+    help="An empty scratch server with binary logging on. Kingbus restores a backup there to recover rows that the "
+    "binlog does not contain, for example after DROP TABLE. A dry run writes to this server too.",
 )  # fmt: skip
 @click.option(
-    "--spare-defaults-file", metavar="FILE", type=FILE, help="The login for the spare server, if not the source's."
+    "--spare-defaults-file",
+    metavar="FILE",
+    type=FILE,
+    help="A MySQL option file with the spare server's login. By default, the source's login is used.",
 )
 @click.option(
     "--listen", type=ServerAddress(),
-    help="The address to serve the spare server on. By default, a free port that it can reach.",
+    help="The address on this machine from which the spare server fetches binlogs. By default, a free port.",
 )  # fmt: skip
 @cache_dir_option
 @click.option(
@@ -96,6 +106,8 @@ def undo(
     job: JobOptions,
     form: Format,
     tables: Sequence[str],
+    kept_tables: Sequence[str],
+    whole_transactions: bool,
     columns: Sequence[str],
     kept: Sequence[str],
     kinds: Sequence[str],
@@ -105,12 +117,12 @@ def undo(
 ) -> None:
     """Take transactions back on the source. Later work survives.
 
-    Name them as kingbus binlogs search does: by GTID, or by FILE:POSITION. A GTID set, or for MariaDB a range like
-    0-1-8..10, names several. Or give the search itself: --time, with --table or --column.
+    Name the transactions by GTID or by FILE:POSITION, as kingbus binlogs search shows them. A GTID set, or for MariaDB
+    a range like 0-1-8..10, names several. To search for them instead, give --time with --table or --column.
 
     The command can be interrupted, and continues when it is run again.
 
-    It exits with 3 if the binlog cannot give the rows back, and with 4 if later work conflicts with the undo.
+    It exits with 3 if it cannot recover the old rows, and with 4 if rows were changed again after the mistake.
     """
     _check_selection(options["transactions"], when, until, is_narrow=bool(tables or columns))
     if columns and set(columns) <= set(kept):
@@ -122,13 +134,22 @@ def undo(
         from kingbus_node.jobs.recovery.undo.matches import UndoSearch
         from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest
     choice = Choice(frozenset(map(ChangeKind, kinds)), criteria.columns, [ColumnPattern.parse(name) for name in kept])
+    if whole_transactions:
+        choice = Choice(kept=choice.kept)
     search = None
     if when is not None:
         when, until = _as_typed("--time", when), until and _as_typed("--until", until)
         moves = until is None or is_relative(until) or is_relative(when)
         words = json.dumps([when, until, sorted(tables), sorted(kinds), sorted(columns)])
         search = UndoSearch(criteria, words if moves else "", ChangeKind.DDL in kinds)
-    request = UndoRequest(tables=criteria.tables, choice=choice, search=search, arguments=typed_arguments(), **options)
+    request = UndoRequest(
+        tables=() if whole_transactions else criteria.tables,
+        kept_tables=[TablePattern.parse(name, ignore_case=True) for name in kept_tables],
+        choice=choice,
+        search=search,
+        arguments=typed_arguments(),
+        **options,
+    )
     started = time.monotonic()
     with job.running(request.source or "the source", script=form == "table") as context:
         try:
@@ -141,8 +162,7 @@ def undo(
     if result.failure is not None:
         has_conflicts = isinstance(result.failure, ConflictsError)
         done = f". Before that, {result.rows:,} rows were undone" if result.rows and not has_conflicts else ""
-        better = f". Before you skip rows, consider {shlex.join(result.suggested_options)}"
-        click.ClickException(printable(f"{result.failure}{better if result.suggested_options else done}")).show()
+        click.ClickException(printable(f"{result.failure}{done}")).show()
         raise click.exceptions.Exit(_EXIT_CONFLICTS if has_conflicts else _EXIT_REFUSED)
     if form == "table" and not job.dry_run:
         click.echo(printable(_summary(result, has_choice=bool(str(choice)))))
@@ -180,6 +200,8 @@ def _fields(result: UndoResult) -> dict[str, object]:
         "rows": result.rows,
         "tables": list(result.tables),
         "rows_undone_before": result.rows_undone_before,
+        "rows_already_restored": result.rows_already_restored,
+        "rows_deleted_since": result.rows_deleted_since,
         "taken_back_by": result.taken_back_by,
         "batches": result.batches,
         "conflicts": result.conflicts,
@@ -212,7 +234,9 @@ def _outcome(result: UndoResult, *, has_choice: bool) -> str:
     if result.tables:
         return f"Restored the definition of {', '.join(result.tables)} on {result.source}, and no rows."
     if result.conflicts:
-        return "Nothing was changed: all rows conflict with later work."
+        return "Nothing was changed: all rows that need an undo conflict with later work."
+    if result.rows_already_restored or result.rows_deleted_since:
+        return "Nothing was changed: the rows already have their old values, or were deleted after the mistake."
     if result.undone_by and (result.rows_undone_before or not has_choice):
         return f"Nothing was changed: {result.undone_by} has undone that already."
     return "Nothing was changed: there are no row changes to undo."

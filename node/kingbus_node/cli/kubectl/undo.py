@@ -34,7 +34,9 @@ def run_undo(jobs: LongJobs, words: Sequence[str], run_here: Callable[[], int]) 
     try:
         return run_here()
     except _NoArchiveError:
-        print_error("The nodes have purged binlogs that the undo needs, so a Job reads them from the archive.")
+        print_error(
+            "The undo needs backups, or binlogs that the nodes have purged, so a Job reads them from the archive."
+        )
     if (code := run_job()) is None:
         raise click.ClickException(
             "found no archive settings on this machine, and the undo cannot run as a Job. Give --config with a "

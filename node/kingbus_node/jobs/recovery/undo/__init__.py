@@ -5,6 +5,7 @@
 `log`         joins the nodes' binlogs with those that only the archive has
 `matches`     finds the transactions by a search; `column_names` names the columns of old events for that
 `mistake`     reads them into a file, and cuts them into batches; each is an `origin`
+`selection`   decides which of their changes --table and --type select, with triggers and cascades
 `spare`       gets from a backup the changes that the binlog lacks, and with `lost_tables` the dropped definitions
 `since`       reads the log after them, for the `records` of earlier undos, XA outcomes, `alterations` and `former_keys`
 `returning`   brings dropped tables and AUTO_INCREMENT counters back, with `ddl`
@@ -14,6 +15,7 @@
 `groups`      the changes of a batch, column by column; `repeated` finds the keys that several have
 `survey`      compares them with the server's rows, and enters what they would do in the `ledger`
 `ledger`      decides which rows are conflicts; `conflicts` lists those, and `report` shows them
+`key_updates` tells whether a missing row was deleted; `remedies` compares the ways past the conflicts
 `writer`      changes the rows, with row events or with the statements of `sql`
 `advice`      says what to do after a refusal
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -16,7 +15,9 @@ from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obst
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError
 from kingbus_node.jobs.recovery.undo.mistake import Origin
+from kingbus_node.jobs.recovery.undo.selection import InseparableError
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.suggestions import Suggestion, suggest
 
 _NAMED_TABLES: Final = 20
 _LACKS_ROWS: Final = (Obstacle.STATEMENT, Obstacle.ROW_IMAGE, Obstacle.PARTIAL_JSON, Obstacle.CASCADE)
@@ -40,6 +41,10 @@ def with_advice(
     """Add the command that gets the rows from a backup. `arguments`: those of the undo, as the user gave them."""
     if not origins or refusal.obstacle is Obstacle.NOT_IN_BINLOG:
         return CannotUndoError(f"cannot undo: {refusal}", refusal.obstacle)
+    if isinstance(refusal, InseparableError):
+        command = suggest("binlogs undo", *arguments, "--whole-transactions")
+        advice = "If the other changes of these transactions were wrong too, undo them all"
+        return CannotUndoError(f"cannot undo: {refusal}. {advice}: {command}", refusal.obstacle)
     tables = list(dict.fromkeys(table for origin in origins for table in origin.transaction.tables))
     helps = refusal.obstacle in (*_LACKS_ROWS, Obstacle.DDL) or isinstance(refusal, NeedsOldDefinitionError)
     helps = helps and not has_spare and all(spare_helps(origin.transaction) for origin in origins)
@@ -48,12 +53,12 @@ def with_advice(
         present = filter(None, (read_table(source, table) for table in tables))
         helps = helps and all((table.kind, table.engine) == ("BASE TABLE", "InnoDB") for table in present)
     if helps:
-        command = ["kingbus", "binlogs", "undo", *arguments, "--spare", "HOST:PORT"]
+        command = suggest("binlogs undo", *arguments, "--spare", "HOST:PORT")
         where = f" in {list_some(sorted(map(str, tables)), _NAMED_TABLES)}" if len(tables) > 1 else ""
         advice = f"To undo it{where} from a backup, with an empty server at HOST:PORT"
     else:
         command, advice = _restore(origins[0], tables), "To get the old rows from a backup, on a spare server"
-    return CannotUndoError(f"cannot undo: {refusal}. {advice}: `{shlex.join(command)}`", refusal.obstacle)
+    return CannotUndoError(f"cannot undo: {refusal}. {advice}: {command}", refusal.obstacle)
 
 
 def _cascaded_tables(source: DbaSession, origins: Sequence[Origin]) -> list[TableName]:
@@ -67,10 +72,10 @@ def _cascaded_tables(source: DbaSession, origins: Sequence[Origin]) -> list[Tabl
     return sorted(found)
 
 
-def _restore(first: Origin, tables: Sequence[TableName]) -> list[str]:
+def _restore(first: Origin, tables: Sequence[TableName]) -> Suggestion:
     """Return the command that restores the tables as they were before the transactions."""
     if len(tables) > _NAMED_TABLES:
         tables = list(dict.fromkeys(table._replace(table=None) for table in tables))
-    command = ["kingbus", "restore", "--into", "HOST:PORT"]
-    command += [word for table in [*map(str, tables)] or ["DATABASE.TABLE"] for word in ("--table", table)]
-    return [*command, "--before-gtid" if first.has_gtid else "--until-position", first.name]
+    options = [word for table in [*map(str, tables)] or ["DATABASE.TABLE"] for word in ("--table", table)]
+    target = "--before-gtid" if first.has_gtid else "--until-position"
+    return suggest("restore", "--into", "HOST:PORT", *options, target, first.name)

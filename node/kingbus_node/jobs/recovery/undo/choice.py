@@ -7,12 +7,13 @@ rest of the undo, and keys need no special case.
 from __future__ import annotations
 
 import pickle
+from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from itertools import chain, groupby, pairwise
-from operator import attrgetter, ne
+from operator import attrgetter, itemgetter, ne
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -26,7 +27,8 @@ from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import describe_counts
-from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part, Piece
+from kingbus_node.jobs.recovery.undo.mistake import Mistake, Part, Piece
+from kingbus_node.jobs.recovery.undo.origin import StatementShape
 from kingbus_node.jobs.recovery.undo.records import DELETES, INSERTS, WHOLE, column_scope
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 from kingbus_node.util.listing import list_some
@@ -51,25 +53,28 @@ class Choice:
         is_named = not self.columns or any(pattern.matches(table, column) for pattern in self.columns)
         return is_named and not any(pattern.matches(table, column) for pattern in self.kept)
 
-    def kinds_in(self, origin: Origin) -> frozenset[ChangeKind]:
-        """Return the kinds of row change to undo. A statement or a delete that is chosen has all its effects undone."""
+    def kinds_in(self, part: Part, shape: StatementShape | None = None) -> frozenset[ChangeKind]:
+        """Return the kinds of row change to undo in the statements of one shape, or by default in any."""
         if self.columns:
             return frozenset([ChangeKind.UPDATE])
-        is_whole = not self.kinds or all(map(self.kinds.intersection, origin.transaction.kinds))
-        return frozenset(ChangeKind) if is_whole else self.kinds
+        if part.selected is None:
+            return frozenset(ChangeKind)
+        return part.selected[shape] if shape else frozenset(chain.from_iterable(part.selected.values()))
 
     def select_transactions(self, mistake: Mistake) -> None:
-        """Forget the transactions that have no chosen kind of change. Raises OperationError if none remains."""
-        if not self.kinds and not self.columns:
-            return
-        kinds = self.kinds or frozenset(ChangeKind) - {ChangeKind.DDL}  # a delete can cascade to a column
-        mistake.origins[:] = [
-            origin
-            for origin in mistake.origins
-            if not origin.transaction.kinds or any(map(kinds.intersection, origin.transaction.kinds))
-        ]
+        """Forget the transactions that cannot have changed a chosen column. Raises OperationError if none remains."""
+        if self.columns:
+            kinds = self.kinds or frozenset(ChangeKind) - {ChangeKind.DDL}  # a delete can cascade to a column
+            mistake.origins[:] = [
+                origin
+                for origin in mistake.origins
+                if not origin.transaction.kinds or any(map(kinds.intersection, origin.transaction.kinds))
+            ]
         if not mistake.origins:
-            raise OperationError(f"the transactions have no change for {self}. See `kingbus binlogs search`")
+            raise OperationError(
+                f"the transactions have no change that matches {self}. The rows that a trigger has written count as "
+                "the type of the statement that fired it. See `kingbus binlogs search`"
+            )
 
     def select_tables(self, server: Queries, mistake: Mistake) -> None:
         """Leave nothing to undo in the tables that have no chosen change, so that they cause no refusal. Raises
@@ -89,14 +94,14 @@ class Choice:
             }
             if not found:
                 raise OperationError(
-                    f"{pattern} is no column of the changed tables ({list_some(sorted(map(str, names)))}), or is a "
-                    "generated one, which follows its inputs. Check the name"
+                    f"the changed tables ({list_some(sorted(map(str, names)))}) have no column {pattern}, or it is a "
+                    "generated column. Check the name. For a generated column, name the columns in its expression"
                 )
             return found
 
         named = {name for pattern in (*self.columns, *self.kept) for name in tables_with(pattern)}
         for part in mistake.parts:
-            counts, kinds = part.origin.transaction.counts, self.kinds_in(part.origin)
+            counts, kinds = part.origin.transaction.counts, self.kinds_in(part)
             if part.left and part.columns is not None:
                 self._check_difference(part, has_column=part.table in named)
             if (self.columns and part.table not in named) or not any(counts[part.table, kind] for kind in kinds):
@@ -105,9 +110,6 @@ class Choice:
     def _check_difference(self, part: Part, *, has_column: bool) -> None:
         """Refuse to choose by what a spare server does not show. It has only the rows before and after."""
         transaction = part.origin.transaction
-        if not self.columns and len(self.kinds_in(part.origin)) < len(ChangeKind):
-            reason = "has changes of several types, which a spare server cannot tell apart. Leave out --type"
-            raise transaction.cannot_undo(Obstacle.STATEMENT, reason)
         if has_column and part.may_split_updates:
             raise transaction.cannot_undo(
                 Obstacle.STATEMENT,
@@ -123,14 +125,14 @@ class Choice:
         self, mistake: Mistake, tables: Mapping[TableName, UndoTable], tick: Callable[[], None]
     ) -> Iterator[tuple[Mistake, int]]:
         """Yield the changes to undo, and how many further ones that are chosen were undone by runs with a choice."""
-        if not str(self) and not any(part.left_in for part in mistake.parts):
+        if not str(self) and not any(part.is_partly_undone or part.selected is not None for part in mistake.parts):
             yield mistake, 0
             return
         with closing(ChosenChanges(mistake, self, tables)) as chosen:
             chosen.fill(tick)
             yield chosen, chosen.undone_before
 
-    def describe(self, mistake: Mistake, tables: Mapping[TableName, UndoTable]) -> Iterator[str]:
+    def describe(self, chosen: Mistake, tables: Mapping[TableName, UndoTable]) -> Iterator[str]:
         """Yield the plan's lines about what is chosen."""
 
         def names(*, kept: bool) -> str:
@@ -144,16 +146,14 @@ class Choice:
             yield f"Only updates of {names(kept=False)} are undone. Other columns, inserts and deletes stay."
             return
         if self.kinds:
-            yield f"Only changes of the type {' or '.join(sorted(self.kinds))} are undone."
-            others: Counter[tuple[TableName, ChangeKind]] = Counter()
-            for origin in mistake.origins:
-                kinds, counts = self.kinds_in(origin), origin.transaction.counts
-                others.update({(table, kind): rows for (table, kind), rows in counts.items() if kind not in kinds})
-            if others:
-                yield "The same transactions, or their triggers, also made these changes, which --type leaves out:"
-                yield from (f"  {line}" for line in describe_counts(others))
+            types = " or ".join(sorted(self.kinds))
+            yield f"Only changes of the type {types} are undone, with the effects of their triggers and cascades."
+        if others := chosen.left_out:
+            option = "--type" if self.kinds else "--table"
+            yield f"The same transactions also made these changes, which {option} leaves out:"
+            yield from (f"  {line}" for line in describe_counts(dict(reversed(others.items()))))
         if kept := names(kept=True):
-            yield f"Kept, and not compared: {kept}. An inserted row is still deleted, and a deleted one returns whole."
+            yield f"Updated rows keep their current values of {kept}. Inserts and deletes are still undone in full."
 
 
 class _Columns(NamedTuple):
@@ -168,7 +168,7 @@ class ChosenChanges(Mistake):
 
     def __init__(self, whole: Mistake, choice: Choice, tables: Mapping[TableName, UndoTable]) -> None:
         """Also tell the tables which columns are kept."""
-        super().__init__(())
+        super().__init__()
         self.origins, self.largest_row, self.savepoints = whole.origins, whole.largest_row, whole.savepoints
         self.undone_before = 0  # the chosen changes that runs with a choice have undone or skipped
         self._complete, self._tables_by_name = whole, tables
@@ -178,14 +178,24 @@ class ChosenChanges(Mistake):
         for table in tables.values():
             table.kept = frozenset(at for at in table.plain if not choice.undoes(table.name, table.fields[at].name))
             table.is_narrowed, table.mixed = bool(table.kept), frozenset()
-        left = [part for part in whole.parts if part.left]
-        self._numbers = {part: number for number, part in enumerate(left)}
-        self._parts = [
-            Part(part.origin, part.table, columns=part.columns, scope=self._scope(part, choice)) for part in left
-        ]
+        self._numbers: dict[tuple[Part, StatementShape | None], int] = {}
+        self._parts: list[Part] = []
+        for part in whole.parts:
+            if not part.left:
+                counts, kinds = part.origin.transaction.counts, frozenset(ChangeKind) - choice.kinds_in(part)
+                self.left_out += Counter({(part.table, kind): counts[part.table, kind] for kind in sorted(kinds)})
+                continue
+            for shape in [share.shape for share in part.shares] if _differs_by_shape(part) else [None]:
+                scope, self._numbers[part, shape] = self._scope(part, choice.kinds_in(part, shape)), len(self._parts)
+                self._parts.append(Part(part.origin, part.table, columns=part.columns, scope=scope, shape=shape))
 
-    def _scope(self, part: Part, choice: Choice) -> int:
-        table, kinds = self._tables_by_name[part.table], choice.kinds_in(part.origin)
+    def _number(self, piece: Piece) -> int:
+        """Return the index of the part that records the progress of a piece."""
+        number = self._numbers.get((piece.part, None))
+        return self._numbers[piece.part, _shape_of(piece)] if number is None else number
+
+    def _scope(self, part: Part, kinds: frozenset[ChangeKind]) -> int:
+        table = self._tables_by_name[part.table]
         if not table.kept and len(kinds) == len(ChangeKind):
             return WHOLE
         columns = sum(scope for at, scope in self._column_scopes(part).items() if at not in table.kept)
@@ -204,13 +214,14 @@ class ChosenChanges(Mistake):
         """Go through the mistake once, and store the result."""
         for batch in self._complete.batches(_ROWS_AT_ONCE):
             records = []
-            for part, row, _, run in sorted(self._narrow(batch.pieces), key=attrgetter("step"), reverse=True):
-                own = self._parts[self._numbers[part]]
+            for piece in sorted(self._narrow(batch.pieces), key=attrgetter("step"), reverse=True):
+                (part, row, _, run), index = piece, self._number(piece)
+                own = self._parts[index]
                 own.rows = own.left = own.left + run.rows
                 self._counts[part.table, run.kind] += run.rows
                 size = sum(sum(map(len, images)) for images in (run.before, run.after) if images)
                 number = self.maps.setdefault(run.table, len(self.maps))
-                records.append((self._numbers[part], row, size, number, run.before, run.after, run.hides_cascades))
+                records.append((index, row, size, number, run.before, run.after, run.hides_cascades))
             self._offsets.append(self._file.tell())
             pickle.dump(records, self._file)
             tick()
@@ -234,18 +245,20 @@ class ChosenChanges(Mistake):
     def _narrow(self, pieces: Sequence[Piece]) -> Iterator[Piece]:
         updates: dict[tuple[MappedTable, _Columns], list[Piece]] = defaultdict(list)
         for piece, done in chain.from_iterable(map(_split_by_progress, pieces)):
-            scope, kind = self._parts[self._numbers[piece.part]].scope, piece.run.kind
+            scope, kind = self._parts[self._number(piece)].scope, piece.run.kind
             if scope == WHOLE and not done:
                 yield piece
-            elif kind is ChangeKind.UPDATE:
+            elif kind is ChangeKind.UPDATE and scope & ~(INSERTS | DELETES):
                 scopes = self._column_scopes(piece.part).items()
                 columns = _Columns(*(frozenset(at for at, own in scopes if own & some) for some in (scope, done)))
                 updates[piece.run.table, columns].append(piece)
-            elif chosen := scope & (INSERTS if kind is ChangeKind.INSERT else DELETES):
+            elif chosen := scope & {ChangeKind.INSERT: INSERTS, ChangeKind.DELETE: DELETES}.get(kind, 0):
                 if chosen & done:
                     self.undone_before += piece.run.rows
                 else:
                     yield piece
+            elif kind is not ChangeKind.UPDATE or piece.part.selected is not None:
+                self.left_out[piece.part.table, kind] += piece.run.rows
         for (_, columns), alike in updates.items():
             yield from self._narrow_updates(alike, columns)
 
@@ -272,16 +285,31 @@ class ChosenChanges(Mistake):
                 start = end
 
 
+def _differs_by_shape(part: Part) -> bool:
+    """Return whether a type of change is selected in one statement and not in another, as in a trigger's table."""
+    selected = part.selected or {}
+    kinds = set(chain.from_iterable(selected.values()))
+    return any((part.table, kind) in shape.changes for shape, own in selected.items() for kind in kinds - own)
+
+
+def _shape_of(piece: Piece) -> StatementShape:
+    statements = piece.part.statements
+    return statements[bisect_right(statements, piece.row, key=itemgetter(0))][1]
+
+
 def _split_by_progress(piece: Piece) -> Iterator[tuple[Piece, int]]:
     """Cut a piece where earlier runs have stopped, and yield each portion with the scope that is done in it."""
-    records, rows = piece.part.left_in, piece.run.rows
+    records, rows = list(piece.part.left_in.items()), piece.run.rows
+    for share in piece.part.shares:
+        if share.shape is _shape_of(piece):
+            records += [*share.left_in.items(), (WHOLE, share.left)]
     if not records:
         yield piece, 0
         return
-    cuts = {left - piece.row for left in records.values() if 0 < left - piece.row < rows}
+    cuts = {left - piece.row for _, left in records if 0 < left - piece.row < rows}
     for start, end in pairwise([0, *sorted(cuts), rows]):
         done = 0
-        for scope, left in records.items():
+        for scope, left in records:
             done |= scope if left <= piece.row + start else 0
         yield piece.take(start, end), done
 

@@ -19,10 +19,10 @@ from kingbus_node.util.files import whole_file
 
 _PHRASES: Final = {
     ConflictKind.CHANGED: "changed again: {}",
-    ConflictKind.ROW_GONE: "the row is gone",
-    ConflictKind.KEY_EXISTS: "its value for the key {} exists again",
-    ConflictKind.PARENT_GONE: "its parent is gone: foreign key {}",
-    ConflictKind.HAS_CHILDREN: "it has children: foreign key {}",
+    ConflictKind.ROW_GONE: "not found: it was deleted, or its key has changed",
+    ConflictKind.KEY_EXISTS: "another row now has its value of the key {}",
+    ConflictKind.PARENT_GONE: "its parent row is missing (foreign key {})",
+    ConflictKind.HAS_CHILDREN: "other rows now refer to it (foreign key {})",
     ConflictKind.REJECTED: "the server rejects it: {}",
 }
 
@@ -68,15 +68,9 @@ def skipped_changes(
 def count_by_column(ledger: Ledger) -> dict[str, int]:
     """Return in how many conflicting rows each column was changed again, the most frequent first."""
     counts: Counter[str] = Counter()
-    for clash, rows in ledger.clashes():
-        counts.update(dict.fromkeys(clash.columns, rows))
+    for columns, rows in ledger.clashes():
+        counts.update(dict.fromkeys(columns, rows))
     return dict(counts.most_common())
-
-
-def columns_to_keep(ledger: Ledger) -> list[str]:
-    """Return the columns that are most often in the way of updates that have others to undo, for each table."""
-    found = {clash.table: clash.columns for clash, _ in reversed(ledger.clashes()) if clash.has_rest}
-    return sorted(column for columns in found.values() for column in columns)
 
 
 class ConflictFile:
@@ -87,7 +81,10 @@ class ConflictFile:
         digest = hashlib.sha256(subject.encode(errors="surrogateescape")).hexdigest()[:12]
         self.path = (directory / f"undo-conflicts-{digest}.jsonl").absolute()
         self._left = {
-            (part.origin.name, str(part.table)): min([part.left, *part.left_in.values()]) for part in mistake.parts
+            (part.origin.name, str(part.table)): min(
+                left for one in (part, *part.shares) for left in (one.left, *one.left_in.values())
+            )
+            for part in mistake.parts
         }
 
     def save(self, changes: Iterable[SkippedChange]) -> None:

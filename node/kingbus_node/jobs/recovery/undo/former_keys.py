@@ -30,6 +30,6 @@ def check_former_keys(
             if is_near and any(run.hides_cascades for run in mistake.runs(part.origin)):
                 raise NeedsOldDefinitionError(
                     f"{part.origin.name} deleted from {part.table}, which may have cascaded to {child} by a foreign "
-                    f"key that {transaction} has dropped since. To undo only what was logged, add --accept-cascades",
+                    f"key that {transaction} has dropped since. --accept-cascades would leave those rows unrestored",
                     Obstacle.CASCADE,
                 )

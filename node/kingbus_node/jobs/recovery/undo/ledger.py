@@ -5,6 +5,7 @@
    value, in a unique key or as a parent, or it refers to it as a child. The moves start from the server's counts.
 3. A unique value must have at most one holder after each step. A value that has children in the end must have a holder.
 4. The moves of a skipped chain do not happen, so others are judged again until no further chain is skipped.
+5. A step is needless if later work has left nothing for it to undo. It has no moves, and is no conflict.
 
 The entries are in a temporary SQLite database, which goes to disk when it outgrows its cache.
 """
@@ -22,6 +23,9 @@ _SCHEMA: Final = """
 PRAGMA journal_mode = OFF;
 CREATE TABLE links (step INTEGER PRIMARY KEY, chain INTEGER);
 CREATE TABLE conflicts (chain INTEGER PRIMARY KEY, step INTEGER, kind TEXT, detail TEXT, clash TEXT);
+CREATE TABLE suspects (chain INTEGER PRIMARY KEY, step INTEGER, kind TEXT, detail TEXT, clash TEXT);
+CREATE TABLE needless (step INTEGER PRIMARY KEY, chain INTEGER, reason INTEGER);
+CREATE TABLE rewritten (step INTEGER PRIMARY KEY, positions TEXT);
 CREATE TABLE moves (rule INTEGER, role INTEGER, value TEXT, step INTEGER, chain INTEGER, delta INTEGER);
 CREATE TABLE counts (rule INTEGER, value TEXT, role INTEGER, rows INTEGER, PRIMARY KEY (rule, value, role));
 CREATE TABLE doubts (rule INTEGER, value TEXT, PRIMARY KEY (rule, value)) WITHOUT ROWID;
@@ -33,6 +37,14 @@ SELECT chain, step, kind, detail, clash, chain FROM conflicts WHERE chain >= :st
 SELECT chain, c.step, kind, detail, clash, l.step FROM links l JOIN conflicts c USING (chain)
 WHERE l.step >= :start AND l.step < :stop
 """
+_NEEDLESS: Final = "FROM needless WHERE step >= ? AND step < ? AND chain NOT IN (SELECT chain FROM conflicts)"
+
+
+class Needless(IntEnum):
+    """The reasons why a step has nothing to undo."""
+
+    RESTORED = 0  # the row has its old values again
+    DELETED = 1  # the updated or inserted row was deleted
 
 
 class ConflictKind(StrEnum):
@@ -49,18 +61,7 @@ class Conflict(NamedTuple):
     step: int  # the one that cannot be undone
     kind: ConflictKind
     detail: str  # the names of columns or of a key, or the server's error
-    clash: str = ""  # for CHANGED, an encoded `Clash`
-
-
-class Clash(NamedTuple):
-    """The columns of a row that were changed again."""
-
-    table: str
-    columns: Sequence[str]  # as DATABASE.TABLE.COLUMN
-    has_rest: bool  # the change is an update, which has other columns to undo
-
-    def encode(self) -> str:
-        return json.dumps(self)
+    clash: str = ""  # for CHANGED, the columns as a JSON list of DATABASE.TABLE.COLUMN
 
 
 class Role(IntEnum):
@@ -116,6 +117,39 @@ class Ledger:
         """Like `add_conflict`, but faster, for use before `judge`."""
         self._db.execute("INSERT OR IGNORE INTO conflicts VALUES (?, ?, ?, ?, ?)", conflict)
 
+    def suspect(self, chain: int, conflict: Conflict | None) -> None:
+        """Set or withdraw a conflict that an older step of its chain may still resolve. `judge` makes it final."""
+        if conflict is None:
+            self._db.execute("DELETE FROM suspects WHERE chain = ?", (chain,))
+        else:
+            self._db.execute("REPLACE INTO suspects VALUES (?, ?, ?, ?, ?)", conflict)
+
+    def add_rewritten(self, step: int, positions: Iterable[int]) -> None:
+        """Note the columns that a step must leave alone, because they were written after the mistake."""
+        self._db.execute("INSERT INTO rewritten VALUES (?, ?)", (step, json.dumps(list(positions))))
+
+    def rewritten(self, steps: range) -> dict[int, frozenset[int]]:
+        rows = self._db.execute("SELECT * FROM rewritten WHERE step >= ? AND step < ?", (steps.start, steps.stop))
+        return {step: frozenset(json.loads(positions)) for step, positions in rows}
+
+    def add_needless(self, step: int, chain: int, reason: Needless) -> None:
+        self._db.execute("INSERT INTO needless VALUES (?, ?, ?)", (step, chain, int(reason)))
+
+    def needless(self, steps: range) -> set[int]:
+        """Return the needless steps, without those of skipped chains."""
+        return {step for (step,) in self._db.execute(f"SELECT step {_NEEDLESS}", (steps.start, steps.stop))}
+
+    def count_needless(self, steps: range) -> Counter[Needless]:
+        rows = self._db.execute(f"SELECT reason, COUNT(*) {_NEEDLESS} GROUP BY reason", (steps.start, steps.stop))
+        return Counter({Needless(reason): count for reason, count in rows})
+
+    def omitted(self, steps: range) -> set[int]:
+        """Return the steps that are skipped or needless."""
+        return self.needless(steps).union(self.skipped(steps))
+
+    def has_conflict(self, kind: ConflictKind) -> bool:
+        return bool(self._db.execute("SELECT 1 FROM conflicts WHERE kind = ? LIMIT 1", (kind,)).fetchone())
+
     def chain_of(self, step: int) -> int:
         found = self._db.execute("SELECT chain FROM links WHERE step = ?", (step,)).fetchone()
         return step if found is None else int(found[0])
@@ -132,24 +166,27 @@ class Ledger:
         """Return the number of skipped chains."""
         return int(self._db.execute("SELECT COUNT(*) FROM conflicts").fetchone()[0])
 
-    def clashes(self) -> list[tuple[Clash, int]]:
-        """Return each clash with its number of rows, the most frequent first."""
+    def clashes(self) -> list[tuple[list[str], int]]:
+        """Return the columns of each clash with its number of rows, the most frequent first."""
         rows = self._db.execute("SELECT clash, COUNT(*) FROM conflicts WHERE clash <> '' GROUP BY 1 ORDER BY 2 DESC, 1")
-        return [(Clash(*json.loads(clash)), count) for clash, count in rows]
+        return [(json.loads(clash), count) for clash, count in rows]
 
     def skipped(self, steps: range) -> dict[int, Conflict]:
         """Return the conflicts for which some of `steps` are skipped, by step."""
         rows = self._db.execute(_SKIPPED, {"start": steps.start, "stop": steps.stop})
         return {step: Conflict(chain, cause, ConflictKind(kind), *rest) for chain, cause, kind, *rest, step in rows}
 
-    def count_skipped(self, steps: range) -> int:
+    def count_to_undo(self, steps: range) -> int:
+        """Return how many steps are neither skipped nor needless."""
         bounds = {"start": steps.start, "stop": steps.stop}
-        return int(self._db.execute(f"SELECT COUNT(*) FROM ({_SKIPPED})", bounds).fetchone()[0])
+        skipped = int(self._db.execute(f"SELECT COUNT(*) FROM ({_SKIPPED})", bounds).fetchone()[0])
+        return len(steps) - skipped - self.count_needless(steps).total()
 
     def judge(self, plan: Ledger | None = None, pending: int = 0) -> Iterator[None]:
         """Find the conflicts, once all steps are entered. Yield often. If these steps are one batch of a `plan`, its
         steps below `pending` follow, and may bring a parent or remove a child.
         """
+        self._db.execute("INSERT OR IGNORE INTO conflicts SELECT * FROM suspects")
         self._db.execute("CREATE INDEX by_value ON moves (rule, value)")
         self._db.execute("CREATE INDEX by_chain ON moves (chain)")
         for number, rule in enumerate(self._rules):

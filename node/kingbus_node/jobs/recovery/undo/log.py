@@ -42,7 +42,7 @@ class ClusterLog(ServedBinlogs):
     @cached_property
     def archive(self) -> ArchiveCatalog:
         """The archive that this cluster writes."""
-        settings, own = self._context.archive_config.archive, self._cluster.state.metadata.archive
+        own = self._cluster.state.metadata.archive
         if not own or not own.parts:
             raise OperationError("the cluster has no archive: see docs/tasks/set-up-the-archive.md", Reason.BACKUP)
         name = own.parts[-1].name
@@ -50,7 +50,7 @@ class ClusterLog(ServedBinlogs):
             raise OperationError(f"the cluster's archive is {name}. Leave out --archive", Reason.BACKUP)
         if own.foreign is not None:
             raise OperationError(f"{own.foreign} has another history: see `kingbus archive status`", Reason.BACKUP)
-        return open_archive(settings, name)
+        return open_archive(self._context.archive_config.archive, name)
 
     def find(self, gtid: str) -> FilePosition | None:
         """Return where a transaction starts, or None if the cluster has never had it."""

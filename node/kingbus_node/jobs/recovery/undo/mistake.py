@@ -14,14 +14,17 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from typing import Final, NamedTuple
 
+from kingbus_node.binlog.changed_tables import Statement, changed_tables
 from kingbus_node.binlog.commit_time import application_commit_time
 from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.invert import MappedTable, RowRun
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.rows import ROW_EVENTS, STATEMENT_END
 from kingbus_node.binlog.scan import format_checksum
 from kingbus_node.binlog.stream import LargeEvent, end_position
-from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
-from kingbus_node.binlog.wanted import WantedGtids
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, mapped_name
+from kingbus_node.binlog.table_names import ChangeKind, TableName
+from kingbus_node.binlog.wanted import WantedGtids, WantedSet
 from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction, TransactionReader, single_events
@@ -29,8 +32,10 @@ from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.lost_tables import LostTable
 from kingbus_node.jobs.recovery.undo.origin import Origin as Origin
 from kingbus_node.jobs.recovery.undo.origin import Part as Part
+from kingbus_node.jobs.recovery.undo.origin import StatementShape
 from kingbus_node.jobs.recovery.undo.origin import part_digest as part_digest
 from kingbus_node.jobs.recovery.undo.records import ProgressRecord
+from kingbus_node.jobs.recovery.undo.selection import Selection
 
 MAX_TRANSACTIONS: Final = 50_000
 MAX_EVENT_BYTES: Final = 24 << 20
@@ -78,18 +83,21 @@ class Batch(NamedTuple):
 
 
 class Mistake(TransactionReader):
-    """The named transactions, as far as they changed tables that match `patterns`. Call `close` once."""
+    """The named transactions, as far as they changed selected tables. Call `close` once."""
 
-    def __init__(self, patterns: Sequence[TablePattern]) -> None:
+    def __init__(self, selection: Selection | None = None) -> None:
         super().__init__(MAX_EVENT_BYTES)
         self.origins: list[Origin] = []  # in the order of the log, once they are read
         self.maps: dict[MappedTable, int] = {}  # numbered
         self.largest_row = 0  # bytes
-        self.other_tables: set[TableName] = set()  # those that no pattern matches
+        self.other_tables: set[TableName] = set()  # those that are not selected
+        self.left_out: Counter[tuple[TableName, ChangeKind]] = Counter()  # changes that a choice has removed
         self.lost: list[LostTable] = []
         self.savepoints: Sequence[str] = ()  # that each transaction of the undo logs, beside its progress
         self._places: list[FilePosition] = []  # that have yet to be read, the next one last
-        self._patterns = patterns
+        self._selection = selection
+        self._mapped: dict[bytes, tuple[TableName, set[ChangeKind]]] = {}  # by the open statement, by table id
+        self._shapes: dict[StatementShape, StatementShape] = {}  # so that transactions share them
         self._file = tempfile.TemporaryFile(prefix="kingbus-undo-")  # noqa: SIM115
         self._starts: set[FilePosition] = set()
         self._tick: Callable[[], None] = lambda: None
@@ -102,6 +110,19 @@ class Mistake(TransactionReader):
     ) -> None:
         """Read the transactions. Raises CannotUndoError if one is missing, BinlogError and OSError."""
         self._tick = tick
+        self._read_all(log, gtids, places)
+        if self._selection is not None and self._selection.follow_statements(self.origins):
+            places = [origin.start for origin in self.origins]
+            for read in (self.origins, self.transactions, self.maps, self.other_tables, self._starts):
+                read.clear()
+            self._file.truncate(0)
+            self._read_all(log, WantedSet(""), places)
+            self._selection.follow_statements(self.origins)
+        for part in self.parts:
+            if len(shapes := dict.fromkeys(shape for _, shape in part.statements)) > 1:
+                part.shares = [Part(part.origin, part.table, part.rows, part.rows, shape=shape) for shape in shapes]
+
+    def _read_all(self, log: ClusterLog, gtids: WantedGtids, places: Sequence[FilePosition]) -> None:
         self._places = sorted(set(places), key=lambda place: place.order, reverse=True)
         while self._places:
             place = self._places[-1]
@@ -131,8 +152,9 @@ class Mistake(TransactionReader):
         for part, left in progress.items():
             yield from ProgressRecord(part.digest, part.to_record(left), part.scope).names()
 
-    def matches(self, table: TableName) -> bool:
-        return not self._patterns or any(pattern.may_match(table) for pattern in self._patterns)
+    def matches(self, table: TableName, origin: Origin | None = None) -> bool:
+        """Return whether a table is selected in a transaction, or by default in any."""
+        return self._selection is None or self._selection.wants(table, origin)
 
     def runs(self, origin: Origin) -> Iterator[RowRun]:
         """Yield all the changes of a transaction, oldest first."""
@@ -151,6 +173,9 @@ class Mistake(TransactionReader):
     def add_difference(self, origin: Origin, run: RowRun, columns: Sequence[TableColumn]) -> None:
         """Add changes from a spare server. They precede the logged ones, so that parents return before children."""
         transaction, name = origin.transaction, run.table.map.name
+        if not self.matches(name, origin):
+            self.other_tables.add(name)
+            return
         transaction.tables[name] = transaction.maps[run.table] = None
         transaction.counts[name, run.kind] += run.rows
         origin.records.insert(origin.differences, self._extend(origin, run))
@@ -234,6 +259,7 @@ class Mistake(TransactionReader):
                     self.add(event)
                     is_copying = self.is_open
                     if not is_copying:
+                        self._end_statement()
                         self.origins[-1].end = start._replace(offset=end_position(head, position + size))
                     self._tick()
                     if not is_copying and not (self._is_near(start.file, position) if gtids is None else str(gtids)):
@@ -269,15 +295,55 @@ class Mistake(TransactionReader):
         return True
 
     def _wants(self, table: TableName) -> bool:
-        if not self._patterns:
-            return True
-        if table.database is None:
-            return False
-        is_wanted = self.matches(table)
-        if not is_wanted and table not in self.origins[-1].other_tables:
+        is_wanted = self.matches(table, self.origins[-1])
+        if not is_wanted and table.database is not None and table not in self.origins[-1].other_tables:
             self.origins[-1].other_tables += (table,)
             self.other_tables.add(table)
         return is_wanted
+
+    def _whole(self, item: bytes | LargeEvent, trailer: int) -> bytes:
+        event = super()._whole(item, trailer)
+        if not event and isinstance(item, LargeEvent) and item.head[4] in ROW_EVENTS:
+            self._note_rows(item.head)
+        return event
+
+    def _add_content(self, event: bytes) -> None:
+        super()._add_content(event)
+        if event[4] == EventType.TABLE_MAP:
+            self._mapped.setdefault(event[TABLE_ID], (mapped_name(event[DEFINITION_AT:]), set()))
+        elif event[4] in ROW_EVENTS:
+            self._note_rows(event)
+
+    def _add_statement(self, transaction: Transaction, statement: Statement) -> None:
+        super()._add_statement(transaction, statement)
+        if transaction.statements:  # which BEGIN, COMMIT and SAVEPOINT are not among
+            changes = tuple((table, kind) for table, kinds in changed_tables(statement) for kind in kinds)
+            self._add_shape(StatementShape(changes, is_text=True))
+
+    def _note_rows(self, head: bytes) -> None:
+        if (number := head[TABLE_ID]) not in self._definitions:
+            return
+        if number not in self._mapped:
+            self._mapped[number] = mapped_name(self._definitions[number]), set()
+        self._mapped[number][1].add(ROW_EVENTS[head[4]])
+        if head[TABLE_ID.stop] & STATEMENT_END:
+            self._end_statement()
+
+    def _end_statement(self) -> None:
+        changes = tuple((table, kind) for table, kinds in self._mapped.values() for kind in sorted(kinds))
+        shape = self._add_shape(StatementShape(changes))
+        self._mapped.clear()
+        for table, _ in changes:
+            if part := self.origins[-1].parts.get(table):
+                if part.statements and part.statements[-1][1] is shape:
+                    part.statements.pop()
+                part.statements.append((part.rows, shape))
+
+    def _add_shape(self, shape: StatementShape) -> StatementShape:
+        shape, origin = self._shapes.setdefault(shape, shape), self.origins[-1]
+        if shape.changes and shape not in origin.statements:
+            origin.statements += (shape,)
+        return shape
 
     def _add_xa(self, transaction: Transaction, statement: bytes) -> None:  # noqa: ARG002
         _, verb, xid = statement.split(b" ", 2)

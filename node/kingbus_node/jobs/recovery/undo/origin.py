@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from array import array
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple, TypeAlias
 
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.table_names import ChangeKind, TableName
@@ -15,6 +15,19 @@ from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.undo.records import WHOLE
 
 _OF_DIFFERENCE: Final = 10**18  # added to the number in a savepoint; stored
+
+TableKind: TypeAlias = tuple[TableName, ChangeKind]
+
+
+class StatementShape(NamedTuple):
+    """The tables that a statement has changed, and how. Statements of the same shape are selected together."""
+
+    changes: tuple[TableKind, ...]  # in the order of its table maps
+    is_text: bool = False  # it was logged in statement format, so the tables of its triggers are missing
+
+    def __str__(self) -> str:
+        """Return the text whose digest savepoints store."""
+        return ",".join(sorted(f"{table} {kind}" for table, kind in self.changes))
 
 
 @dataclass(slots=True, eq=False)
@@ -33,7 +46,8 @@ class Origin:
     parts: dict[TableName, Part] = field(default_factory=dict)
     records: array[int] = field(default_factory=lambda: array("Q"))  # the offsets of its events in the file
     differences: int = 0  # how many of those, from the first, are from a spare server
-    other_tables: tuple[TableName, ...] = ()  # that it has changed, and that no pattern matches
+    other_tables: tuple[TableName, ...] = ()  # that it has changed, and that are not selected
+    statements: tuple[StatementShape, ...] = ()  # each shape once
     is_complete: bool = False  # a spare server has given all that its events lack
 
     @property
@@ -55,6 +69,15 @@ class Part:
     is_begun_otherwise: bool = False  # an earlier run has numbered the changes in the other way
     scope: int = WHOLE  # what this run undoes of it; see `records`
     left_in: dict[int, int] = field(default_factory=dict)  # what earlier runs have left of narrower scopes
+    statements: list[tuple[int, StatementShape]] = field(default_factory=list)  # each with the row before which it ends
+    selected: Mapping[StatementShape, frozenset[ChangeKind]] | None = None  # None if all its changes are
+    shape: StatementShape | None = None  # if this stands only for the changes by such statements
+    shares: Sequence[Part] = ()  # one for each shape, if it has several. They hold the progress that differs by shape
+
+    @property
+    def is_partly_undone(self) -> bool:
+        """Whether an earlier run has undone only some of its types, columns or statements."""
+        return bool(self.left_in) or any(share.left_in or share.left < share.rows for share in self.shares)
 
     @property
     def may_split_updates(self) -> bool:
@@ -81,7 +104,7 @@ class Part:
 
     @property
     def digest(self) -> str:
-        return part_digest(self.origin.name, self.table)
+        return part_digest(f"{self.origin.name} {self.shape}" if self.shape else self.origin.name, self.table)
 
 
 def part_digest(transaction: str, table: TableName) -> str:

@@ -65,10 +65,13 @@ class UndoPlan:
         constraints: Constraints,
         writer: Writer,
         batch_rows: int,
+        keeps_keys: Callable[[UndoTable], bool],
     ) -> None:
+        """For `keeps_keys`, see `Survey`."""
         self.tables = tables
         self.steps = sum(part.left for part in mistake.parts)
-        self.writer = writer
+        self.pending = self.steps  # the steps below this have yet to be carried out
+        self.writer, self._keeps_keys = writer, keeps_keys
         self._session, self._mistake, self._constraints, self._batch_rows = session, mistake, constraints, batch_rows
         self._repeated = RepeatedKeys(())  # until `check` has found them
         self._unrecorded: dict[Part, int] = {}  # what is left of each part, if no savepoint has said so yet
@@ -105,19 +108,32 @@ class UndoPlan:
         groups = self._checked_groups() if is_simple else self._groups_of(names)
         self._repeated = RepeatedKeys(filter(lambda group: group.table.name in names, groups))
         if self._repeated or not is_simple:
-            self.ledger.close()
-            self.ledger = Ledger(self._constraints.rules)
-            self._wait_for(self._checked_groups())
+            self._check_again(finds_reinserted=False)
         self._wait_for(self.ledger.judge())
+        if any(kind is ChangeKind.DELETE for _, kind in counts) and self.ledger.has_conflict(ConflictKind.KEY_EXISTS):
+            self._check_again(finds_reinserted=True)
+            self._wait_for(self.ledger.judge())
+
+    def _check_again(self, *, finds_reinserted: bool) -> None:
+        self.ledger.close()
+        self.ledger = Ledger(self._constraints.rules)
+        self._wait_for(self._checked_groups(finds_reinserted=finds_reinserted))
 
     def _groups_of(self, names: Collection[TableName]) -> Iterator[Group]:
         for batch in self.batches() if names else ():
             yield from group_pieces([piece for piece in batch.pieces if piece.part.table in names], self.tables)
             self._session.tick()
 
-    def _checked_groups(self) -> Iterator[Group]:
+    def _checked_groups(self, *, finds_reinserted: bool = False) -> Iterator[Group]:
         """Enter each batch in the ledger, and then yield its groups."""
-        survey = self._survey(self.ledger, lock=False)
+        survey = Survey(
+            self._session,
+            self._constraints,
+            self._repeated,
+            self.ledger,
+            keeps_keys=self._keeps_keys,
+            finds_reinserted=finds_reinserted,
+        )
         batches = Overlapped(map(self._prepare, self.batches()))
         for batch, groups in batches:
             self.writer.check_values(batch.pieces)
@@ -137,7 +153,7 @@ class UndoPlan:
         with closing(Ledger(self._constraints.rules)) as ledger:
             survey = self._survey(ledger, lock=False)
             for batch in self.batches():
-                pieces = batch.without(self.ledger.skipped(batch.steps))
+                pieces = batch.without(self.ledger.omitted(batch.steps))
                 statements = self.writer.readable(pieces, survey.add(group_pieces(pieces, self.tables)))
                 for some in in_groups(chain(["START TRANSACTION"], statements, ["COMMIT"]), self._batch_rows):
                     observer.show(address, some)
@@ -150,14 +166,15 @@ class UndoPlan:
         for prepared in batches:
             if rows := self._undo(prepared, batches, accept_conflicts):
                 yield rows
+            self.pending = prepared.batch.steps.start
             self.report("Undone", prepared.batch)
 
     def _undo(self, prepared: _Prepared, following: Overlapped[_Prepared], accept_conflicts: Callable[[], None]) -> int:
         batch, attempts = prepared.batch, 0
         while True:
-            skipped = self.ledger.skipped(batch.steps)
-            pieces = batch.without(skipped)
-            groups = group_pieces(pieces, self.tables) if skipped else prepared.groups
+            omitted = self.ledger.omitted(batch.steps)
+            pieces = batch.without(omitted)
+            groups = group_pieces(pieces, self.tables) if omitted else prepared.groups
             try:
                 conflicts = self._attempt(batch, pieces, groups, following)
             except QueryError as error:
@@ -209,16 +226,15 @@ class UndoPlan:
                 raise
             if table := survey.unexpected_table():
                 raise CannotUndoError(
-                    f"{self._session.address} did not arrive at the exact former values of {table.name}, and has "
-                    "rolled them back. The cause may be a generated column that depends on the time zone",
+                    f"the rows written to {table.name} on {self._session.address} differed from the old rows, "
+                    "so that batch was rolled back. A generated column that depends on the time zone can cause this",
                     Obstacle.NOT_APPLIED,
                 )
             self._commit(batch, has_written=has_written)
         return ()
 
     def _commit(self, batch: Batch, *, has_written: bool) -> None:
-        earlier = range(batch.steps.start)
-        if self.ledger.count() and self.ledger.count_skipped(earlier) == len(earlier):  # no transaction will follow
+        if batch.steps.start and not self.ledger.count_to_undo(range(batch.steps.start)):  # no transaction will follow
             self._unrecorded = {part: 0 for part in self._mistake.parts if part.left}
         names = self._mistake.savepoint_names(self._unrecorded)
         self._session.run(_CHECK_GUARD)
@@ -269,7 +285,7 @@ class UndoPlan:
                 session.run(_ROLLBACK, "SET SESSION autocommit = 1", timeout=_END_TIMEOUT)
 
     def _survey(self, ledger: Ledger, *, lock: bool) -> Survey:
-        return Survey(self._session, self._constraints, self._repeated, ledger, lock=lock)
+        return Survey(self._session, self._constraints, self._repeated, ledger, lock=lock, plan=self.ledger)
 
     def _wait_for(self, work: Iterable[object]) -> None:
         for _ in work:

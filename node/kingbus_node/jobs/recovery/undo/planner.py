@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import cache, partial
 
 from kingbus_node.binlog.invert import MappedTable
-from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus_node.jobs.recovery.inversion.cascades import cascades_of
@@ -16,6 +17,8 @@ from kingbus_node.jobs.recovery.inversion.tables import MatchedTable
 from kingbus_node.jobs.recovery.inversion.transactions import Transaction
 from kingbus_node.jobs.recovery.undo.choice import Choice
 from kingbus_node.jobs.recovery.undo.constraints import Constraints
+from kingbus_node.jobs.recovery.undo.key_updates import may_have_new_keys
+from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.mistake import Mistake
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.request import UndoRequest
@@ -30,6 +33,7 @@ class Planner:
         self,
         session: DbaSession,
         request: UndoRequest,
+        log: ClusterLog,
         fold: Callable[[str], str],
         staged: Mapping[TableName, TableName],
         *,
@@ -37,7 +41,7 @@ class Planner:
     ) -> None:
         """`staged`: the names under which dropped tables are filled. `needs_sql`: row events will not do."""
         self._session, self._request, self._fold = session, request, fold
-        self._staged, self._needs_sql = staged, needs_sql
+        self._log, self._staged, self._needs_sql = log, staged, needs_sql
 
     @contextmanager
     def plan(self, mistake: Mistake, choice: Choice) -> Iterator[tuple[UndoPlan, Mistake, int]]:
@@ -66,8 +70,18 @@ class Planner:
             self._check_unlogged_changes(chosen, tables, keys)
             constraints = self._constraints(chosen, tables, keys)
             writer = Writer(session, inverter, tables, mistake.largest_row)
-            with closing(UndoPlan(session, chosen, tables, constraints, writer, self._request.batch_rows)) as plan:
+            rows, keeps_keys = self._request.batch_rows, cache(partial(self._keeps_keys, mistake, chosen))
+            with closing(UndoPlan(session, chosen, tables, constraints, writer, rows, keeps_keys)) as plan:
                 yield plan, chosen, undone_before
+
+    def _keeps_keys(self, mistake: Mistake, chosen: Mistake, table: UndoTable) -> bool:
+        """Return whether a row that its key no longer finds must have been deleted by later work."""
+        if table.lookup.is_scan or chosen.left_out[table.name, ChangeKind.DELETE]:
+            return False
+        if any(part.may_split_updates for part in mistake.parts if part.table == table.name):
+            return False
+        undone = {origin.name for origin in mistake.origins} if chosen is mistake else set()
+        return not may_have_new_keys(self._session, self._log, table, mistake.origins[0], undone)
 
     def _constraints(
         self, mistake: Mistake, tables: Mapping[TableName, UndoTable], keys: Sequence[ForeignKey]
@@ -104,8 +118,8 @@ class Planner:
                         part.origin.transaction.tables[cascade.child or name] = None
                         raise refuse(
                             Obstacle.CASCADE,
-                            f"changed {name}, from where a foreign key may have cascaded to {cascade.child}. The "
-                            "binlog lacks those rows. To undo only what was logged, add --accept-cascades",
+                            f"changed {name}, and a foreign key may have cascaded that to {cascade.child}. The binlog "
+                            "does not contain cascaded changes, so --accept-cascades would leave them unrestored",
                         )
 
     def _is_same(self, one: TableName, other: TableName) -> bool:

@@ -17,9 +17,9 @@ from kingbus_node.jobs.recovery.undo.conflicts import (
     count_by_column,
     skipped_changes,
 )
-from kingbus_node.jobs.recovery.undo.ledger import ConflictKind
+from kingbus_node.jobs.recovery.undo.ledger import ConflictKind, Needless
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
-from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoResult
+from kingbus_node.jobs.recovery.undo.request import ConflictsError, SkippableConflictsError, UndoResult
 from kingbus_node.util.listing import list_some
 
 _LISTED: Final = 100  # conflicts
@@ -72,13 +72,24 @@ def report_conflicts(
     if not skips:
         done = f"the undo has stopped after {result.rows:,} rows" if result.rows else "nothing was changed"
         saved = f" The whole list is in {result.saved_to}." if result.saved_to else ""
-        remedy = "To undo the rest, add --skip-conflicts"
-        if unpaired is not None:
-            remedy = (
-                f"In {unpaired}, updated rows may have another key or none, so skipping could lose or double them. "
-                "Take the later changes of those rows back, or leave the table out with --table"
-            )
-        raise ConflictsError(f"{rows} with later work, so {done}.{saved} {remedy}")
+        problem = f"{rows} with later work, so {done}.{saved}"
+        if unpaired is None:
+            raise SkippableConflictsError(problem)
+        raise ConflictsError(
+            f"{problem} The rows of {unpaired} cannot be skipped: a spare server shows an update as a delete and an "
+            "insert if the key has changed or the table has none, so skipping could lose or double a row. Revert the "
+            f"later changes of those rows first, or add --keep-table {unpaired} to leave that table as it is"
+        )
+
+
+def report_needless(session: DbaSession, plan: UndoPlan, result: UndoResult) -> None:
+    """Count and show the changes that need no undo."""
+    counts = plan.ledger.count_needless(range(plan.steps))
+    result.rows_already_restored, result.rows_deleted_since = counts[Needless.RESTORED], counts[Needless.DELETED]
+    reasons = {Needless.RESTORED: "already has its old values", Needless.DELETED: "was deleted after the mistake"}
+    for reason, count in counts.items():
+        changes = "1 row change needs" if count == 1 else f"{count:,} row changes need"
+        session.observer.note(f"{changes} no undo, because the row {reasons[reason]}.")
 
 
 def _describe_reused_keys(session: DbaSession, plan: UndoPlan, conflicts: Sequence[SkippedChange]) -> Iterator[str]:

@@ -27,6 +27,7 @@ class UndoRequest:
     skip_conflicts: bool
     accept_cascades: bool
     choice: Choice = field(default_factory=Choice)
+    kept_tables: Sequence[TablePattern] = ()
     search: UndoSearch | None = None  # instead of `transactions`
     arguments: Sequence[str] = ()  # as the user gave them, for advice
     spare: Address | None = None  # a server on which a backup gives the rows that the binlog lacks
@@ -43,6 +44,8 @@ class UndoResult:
     transactions: int = 0
     rows: int = 0
     rows_undone_before: int = 0
+    rows_already_restored: int = 0  # by someone else
+    rows_deleted_since: int = 0
     undone_by: str = ""  # the last transaction of an earlier run
     taken_back_by: list[str] = field(default_factory=list)  # the transactions that have undone earlier runs
     tables: Sequence[str] = ()  # that have got their definition or their AUTO_INCREMENT counter back
@@ -50,11 +53,15 @@ class UndoResult:
     conflicts: int = 0
     conflict_rows: list[SkippedChange] = field(default_factory=list)  # the first ones
     conflict_columns: dict[str, int] = field(default_factory=dict)  # the rows in which each was changed again
-    suggested_options: list[str] = field(default_factory=list)  # with which fewer rows conflict
+    suggested_options: list[str] = field(default_factory=list)  # that resolve conflicts, and leave no damage
     saved_to: Path | None = None
     is_finished: bool = True  # nothing was left to undo
     failure: CannotUndoError | ConflictsError | None = None
 
 
 class ConflictsError(OperationError):
-    """Later work is in the way, and the user has not agreed to skip those rows."""
+    """Rows were changed again after the mistake, and the user has not agreed to skip them."""
+
+
+class SkippableConflictsError(ConflictsError):
+    """Conflicts that --skip-conflicts can skip. The message has yet to get its advice."""

@@ -6,6 +6,7 @@ import shlex
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
@@ -22,23 +23,26 @@ from kingbus_node.jobs.recovery.inversion.transactions import describe_counts
 from kingbus_node.jobs.recovery.undo.advice import with_advice
 from kingbus_node.jobs.recovery.undo.conflicts import (
     ConflictFile,
-    columns_to_keep,
 )
 from kingbus_node.jobs.recovery.undo.former_keys import check_former_keys
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.matches import Matches
 from kingbus_node.jobs.recovery.undo.migrations.follow import NeedsOldDefinitionError, follow_migrations
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
+from kingbus_node.jobs.recovery.undo.migrations.old_members import OldMembers
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
 from kingbus_node.jobs.recovery.undo.planner import Planner
-from kingbus_node.jobs.recovery.undo.report import report_conflicts
-from kingbus_node.jobs.recovery.undo.request import ConflictsError, UndoRequest, UndoResult
+from kingbus_node.jobs.recovery.undo.remedies import Unrestored
+from kingbus_node.jobs.recovery.undo.report import report_conflicts, report_needless
+from kingbus_node.jobs.recovery.undo.request import ConflictsError, SkippableConflictsError, UndoRequest, UndoResult
 from kingbus_node.jobs.recovery.undo.returning import Returning
+from kingbus_node.jobs.recovery.undo.selection import Selection
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes, check_source, wait_for_log
 from kingbus_node.util.listing import list_some
 from kingbus_node.util.startup import collecting_rarely
+from kingbus_node.util.suggestions import suggest
 
 _LOCK: Final = "kingbus_undo"
 _LOCK_WAIT: Final = 30  # seconds; the server may still be committing or rolling back for a command that was killed
@@ -69,13 +73,16 @@ class UndoRun:
 
     def _attempt(self, gtids: WantedGtids, places: Sequence[FilePosition], *, compares_all: bool) -> None:
         """`compares_all`: the spare server also gives the rows that the binlog has, with their old definitions."""
-        session = self._session
-        with closing(Mistake(self._request.tables)) as mistake:
+        session, request, choice = self._session, self._request, self._request.choice
+        selection = Selection(
+            session, request.tables, request.kept_tables, choice.kinds, with_effects=not choice.columns
+        )
+        with closing(Mistake(selection)) as mistake:
             try:
                 mistake.read(self._log, gtids, places, session.tick)
                 mistake.savepoints = self._savepoints
-                self._request.choice.select_transactions(mistake)
-                self._complete(mistake, compares_all=compares_all)
+                choice.select_transactions(mistake)
+                self._complete(mistake, selection, compares_all=compares_all)
                 self._undo(mistake)
             except CannotUndoError as error:
                 arguments, has_spare = self._request.arguments, self._request.spare is not None
@@ -88,12 +95,14 @@ class UndoRun:
             except sqlite3.Error as error:
                 raise OperationError(f"cannot write a temporary file: {error}. Check the space in TMPDIR") from error
 
-    def _complete(self, mistake: Mistake, *, compares_all: bool) -> None:
+    def _complete(self, mistake: Mistake, selection: Selection, *, compares_all: bool) -> None:
         self.result.transactions = len(mistake.origins)
         if self._request.spare is not None:
             from kingbus_node.jobs.recovery.undo.spare.steps import complete_from_spare
 
-            complete_from_spare(self._context, self._request, self._session, self._log, mistake, whole=compares_all)
+            complete_from_spare(
+                self._context, self._request, self._session, self._log, mistake, selection, whole=compares_all
+            )
             wait_for_log(self._session, self._cluster)
 
     def _undo(self, mistake: Mistake) -> None:
@@ -127,7 +136,7 @@ class UndoRun:
         migrations = since.hand_over()
         since.check()
         if others := list_some(sorted(map(str, mistake.other_tables))):
-            session.observer.note(f"The transactions have also changed {others}, which --table leaves out.")
+            session.observer.note(f"The transactions have also changed {others}. Your options leave those changes out.")
         if returning.staged or not left:  # rows are checked against their table, so the question comes first
             self._describe(mistake, returning)
             self._confirm(since)
@@ -150,8 +159,9 @@ class UndoRun:
         file: ConflictFile,
     ) -> None:
         session, result, choice = self._session, self.result, self._request.choice
-        migrated = follow_migrations(session, mistake, migrations)
-        planner = Planner(session, self._request, self._fold, returning.staged, needs_sql=migrated.needs_sql)
+        members = OldMembers(self._context, session, self._log, self._fold, self._request.cache_dir)
+        migrated = follow_migrations(session, mistake, migrations, members)
+        planner = Planner(session, self._request, self._log, self._fold, returning.staged, needs_sql=migrated.needs_sql)
 
         def report() -> None:
             skips = self._request.skip_conflicts
@@ -168,38 +178,49 @@ class UndoRun:
                 session.observer.note(
                     "Kingbus applies these changes as row events, which run no triggers. This SQL would run them."
                 )
-            for line in [*choice.describe(mistake, plan.tables), *migrated.notes]:
+            for line in [*choice.describe(chosen, plan.tables), *migrated.notes]:
                 session.observer.note(line)
             plan.check()
+            report_needless(session, plan, result)
             try:
                 report()
                 session.perform(lambda: self._carry_out(plan, since, returning, report), plan.show)
-            except ConflictsError:
-                with suppress(OperationError):  # then the option would not help
-                    self._suggest(columns_to_keep(plan.ledger), mistake, since, planner)
-                raise
+            except SkippableConflictsError as error:
+                options = self._compare_options(plan, partial(self._count_conflicts, mistake, since, planner))
+                purpose = "To restore the other columns" if options else "To undo the other rows"
+                command = suggest("binlogs undo", *self._request.arguments, *options or ["--skip-conflicts"])
+                result.suggested_options = options
+                raise ConflictsError(f"{error} {purpose}: {command}") from error
             if session.observer.dry_run:
-                result.rows = plan.steps - plan.ledger.count_skipped(range(plan.steps))
+                result.rows = plan.ledger.count_to_undo(range(plan.steps))
 
-    def _suggest(self, columns: Sequence[str], mistake: Mistake, since: LogSince, planner: Planner) -> None:
-        """Check what is left once more with these columns kept, and name the option if fewer rows conflict then."""
-        if not columns:
-            return
-        session, result, choice = self._session, self.result, self._request.choice.keeping(columns)
-        if result.rows:
-            wait_for_log(session, self._cluster)
-            since.catch_up(session)
-        choice.select_tables(session, mistake)
-        with planner.plan(mistake, choice) as (trial, _, _):
-            trial.check()
-            left = trial.ledger.count()
-        if left < result.conflicts:
-            result.suggested_options = [word for column in columns for word in ("--keep-column", column)]
-            session.observer.note(
-                f"To resolve {f'all but {left:,}' if left else 'all'} of the conflicts, and leave "
-                f"{', '.join(columns)} unchanged in every row, add "
-                f"{shlex.join(result.suggested_options)}"
-            )
+    def _compare_options(self, plan: UndoPlan, count_conflicts: Callable[[Sequence[str]], int]) -> list[str]:
+        """Show what each way past the conflicts leaves unrestored. Return the options that are better than skipping."""
+        result, note, unrestored = self.result, self._session.observer.note, Unrestored(plan, self._session.tick)
+        harmless, options = unrestored.harmless(result.conflict_columns), []
+        remaining = count_conflicts(harmless) if harmless else result.conflicts
+        note("What each option would leave unrestored:")
+        if remaining < result.conflicts:
+            options = [word for column in harmless for word in ("--keep-column", column)]
+            resolved = f"{result.conflicts - remaining:,} of {result.conflicts:,}"
+            note(f"  {shlex.join(options)} (recommended, resolves {resolved}): {unrestored.if_kept(harmless)}")
+        note(f"  --skip-conflicts: {unrestored.if_skipped()}")
+        if values := unrestored.if_kept(column for column in result.conflict_columns if column not in harmless):
+            note(f"  --keep-column (not recommended, because these may be the damaged values): {values}")
+        return options
+
+    def _count_conflicts(self, mistake: Mistake, since: LogSince, planner: Planner, kept: Sequence[str]) -> int:
+        """Check the remaining changes once more with some columns kept, and return the number of conflicts."""
+        session, choice = self._session, self._request.choice.keeping(kept)
+        with suppress(OperationError):  # then the option would not help
+            if self.result.rows:
+                wait_for_log(session, self._cluster)
+                since.catch_up(session)
+            choice.select_tables(session, mistake)
+            with planner.plan(mistake, choice) as (trial, _, _):
+                trial.check()
+                return trial.ledger.count()
+        return self.result.conflicts
 
     def _describe(self, mistake: Mistake, returning: Returning) -> None:
         session, origins, note = self._session, mistake.origins, self._session.observer.note
@@ -217,7 +238,7 @@ class UndoRun:
             note(line)
 
     def _carry_out(self, plan: UndoPlan, since: LogSince, returning: Returning, report: Callable[[], None]) -> None:
-        if plan.ledger.count_skipped(range(plan.steps)) == plan.steps:
+        if not plan.ledger.count_to_undo(range(plan.steps)):
             return
         self._confirm(since)
         returning.before_rows()
@@ -262,5 +283,5 @@ def _check_numbering(mistake: Mistake, since: LogSince) -> None:
             if part.columns is None:
                 raise NeedsOldDefinitionError(f"{problem} with --spare", Obstacle.TABLE_CHANGED)
             raise OperationError(
-                f"{problem} without --spare. Undo that run's transactions first, or leave the table out with --table"
+                f"{problem} without --spare. Undo that run's transactions first, or add --keep-table {part.table}"
             )

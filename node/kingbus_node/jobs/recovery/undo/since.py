@@ -48,6 +48,7 @@ class LogSince:
         self.returns = ReturnRecord(mistake, fold)
         self._origins, self._binlogs, self._fold = mistake.origins, binlogs, fold
         self._parts = {part.digest.encode(): part for part in mistake.parts}
+        self._shares = {share.digest.encode(): share for part in mistake.parts for share in part.shares}
         self._links: dict[bytes, _Link] = {}  # by digest
         self._taken_back: dict[bytes, str] = {}  # the transaction that has undone an undo, by the undo's digest
         self._tables = {part.table for part in self._parts.values()}
@@ -117,7 +118,7 @@ class LogSince:
         if self.returns.explains(statement, name):
             self.undone_by = name if name in self.returns.returned.values() else self.undone_by
         elif record := ProgressRecord.parse(statement.data):
-            if part := self._parts.get(record.digest.encode()):
+            if part := self._parts.get(record.digest.encode()) or self._shares.get(record.digest.encode()):
                 part.take_record(record.left, record.scope)
                 self.undone_by = name
                 digest = part_digest(name, part.table).encode()

@@ -3,13 +3,18 @@
 Most changes are the only one to their row, and find it as they left it. They are checked together, in the few columns
 that matter. The others are traced one by one, newest first, over whole rows. Tracing alone would give the same result,
 and also predicts the rows exactly, so that they can be compared after the undo.
+
+A column that was written again after the mistake is left alone by all older steps of its row. It is a conflict unless
+it has the value from before the oldest of them. Only the survey of the whole plan sees all those steps, so the survey
+of a single batch follows its decisions.
 """
 
 from __future__ import annotations
 
+import json
 import pickle
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
 from typing import Final, NamedTuple, TypeAlias
@@ -24,7 +29,7 @@ from kingbus_node.jobs.recovery.inversion.lookup import FOR_UPDATE
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.undo.constraints import Constraints, KeyMove
 from kingbus_node.jobs.recovery.undo.groups import Group, Images
-from kingbus_node.jobs.recovery.undo.ledger import Clash, Conflict, ConflictKind, Ledger, Role
+from kingbus_node.jobs.recovery.undo.ledger import Conflict, ConflictKind, Ledger, Needless, Role
 from kingbus_node.jobs.recovery.undo.repeated import RepeatedKeys
 from kingbus_node.jobs.recovery.undo.tables import UndoTable
 
@@ -50,22 +55,47 @@ class _Traced(NamedTuple):
     changed: frozenset[int]  # by an update; forms may not tell, as for two types in a JSON document
 
 
+class _Rewritten(NamedTuple):
+    """The columns of a row that the mistake has updated, and that were written again since."""
+
+    step: int = 0  # the newest that has met one
+    columns: frozenset[int] = frozenset()
+    wrong: frozenset[int] = frozenset()  # those that lack the value from before the steps so far
+
+
+_UNTOUCHED: Final = _Rewritten()
+
+
 @dataclass(slots=True)
 class _Track:
     """The state of one key after the steps so far. In a table without a key, several rows may have it."""
 
     found: int  # the rows that the server has
     used: int = 0  # how many of those a step has changed
-    rows: list[tuple[int, _Row]] = field(default_factory=list)  # that steps have put there, with their chains
+    rows: list[tuple[int, _Row, _Rewritten]] = field(default_factory=list)  # put there by steps, with their chains
     freed_by: int | None = None  # the chain that has deleted its row
+    was_gone: bool = False  # that chain has found no row to delete
 
 
 class Survey:
     """One pass over batches, newest first, during which the undo changes no row. Methods raise ServerError."""
 
     def __init__(
-        self, session: DbaSession, constraints: Constraints, repeated: RepeatedKeys, ledger: Ledger, *, lock: bool
+        self,
+        session: DbaSession,
+        constraints: Constraints,
+        repeated: RepeatedKeys,
+        ledger: Ledger,
+        *,
+        lock: bool = False,
+        plan: Ledger | None = None,
+        keeps_keys: Callable[[UndoTable], bool] = lambda _table: False,
+        finds_reinserted: bool = False,
     ) -> None:
+        """`plan`: the ledger of an earlier survey of all steps. `keeps_keys` tells whether a table's missing rows must
+        have been deleted. `finds_reinserted`: compare deleted rows too, which costs a further query.
+        """
+        self._plan, self._keeps_keys, self._finds_reinserted = plan, keeps_keys, finds_reinserted
         self._session, self._constraints, self._repeated, self._ledger = session, constraints, repeated, ledger
         self._lock = FOR_UPDATE if lock else ""
         self._tracks: dict[UndoTable, dict[Forms, _Track]] = defaultdict(dict)
@@ -96,7 +126,7 @@ class Survey:
                 rows = found.get(key, [])
                 if len(rows) != track.found - track.used + len(track.rows):
                     return table
-                for (_, expected), row in zip(track.rows, rows, strict=False):
+                for (_, expected, _), row in zip(track.rows, rows, strict=False):
                     if any(form not in (row[position], _UNKNOWN) for position, form in expected.items()):
                         return table
         return None
@@ -117,8 +147,14 @@ class Survey:
             keys, fields = group.after.forms(table.key), table.fields_at(compared)
             found = set(table.lookup.rows(self._session, keys, fields, self._lock))
             is_traced |= ~np.fromiter(map(found.__contains__, group.after.forms(compared)), np.bool_, len(keys))
-        if ends and not is_traced.all():
-            plain = group.subset(np.flatnonzero(~is_traced).tolist())
+        is_plain = ~is_traced
+        if group.after is None and self._finds_reinserted and not table.lookup.is_scan:
+            for row in self._reinserted(group):
+                if is_plain[row]:
+                    is_plain[row] = False
+                    self._ledger.add_needless(group.steps[row], group.steps[row], Needless.RESTORED)
+        if ends and is_plain.any():
+            plain = group.subset(np.flatnonzero(is_plain).tolist())
             for rule, role, positions in ends:
                 old, new = (images.forms(positions) if images else () for images in (plain.after, plain.before))
                 moves = self._moves[rule][role]
@@ -129,45 +165,87 @@ class Survey:
                     ]
         return is_traced
 
+    def _reinserted(self, group: Group) -> list[int]:
+        """Return the indexes of the deleted rows that exist again, with exactly their old values."""
+        assert group.before is not None
+        table, old = group.table, group.before
+        found = set(table.lookup.rows(self._session, old.forms(table.key), table.fields_at(table.plain), self._lock))
+        return [row for row, forms in enumerate(old.forms(table.plain)) if forms in found]
+
     def _trace(self, table: UndoTable, changes: Sequence[_Traced]) -> None:
         keys = {_key(table, row) for change in changes for row in (change.before, change.after) if row is not None}
         found = self._fetch(table, keys)
+        planned = self._plan.rewritten(range(changes[-1].step, changes[0].step + 1)) if self._plan else {}
         for change in changes:
             step, _, before, after, _ = change
-            chain, row, result = step, None, before
+            chain, row, result, rewritten = step, None, before, _UNTOUCHED
             if after is not None:
                 track = self._track(table, _key(table, after), found)
                 if track.rows:
-                    chain, row = track.rows.pop()
+                    chain, row, rewritten = track.rows.pop()
                 elif track.used < len(rows := found.get(_key(table, after), ())):
                     row, track.used = rows[track.used], track.used + 1
-                track.freed_by = chain if before is None else None
-                if row is None:
+                track.freed_by, track.was_gone = chain if before is None else None, row is None
+                if row is not None:
+                    if self._plan is None:
+                        rewritten = self._follow_rewrites(table, chain, change, row, rewritten)
+                    result = self._take_back(table, chain, change, row, planned.get(step, rewritten.columns))
+                elif (before is None or _key(table, before) == _key(table, after)) and self._keeps_keys(table):
+                    self._ledger.add_needless(step, chain, Needless.DELETED)
+                    continue
+                else:
                     self._ledger.add_row_conflict(Conflict(chain, step, ConflictKind.ROW_GONE, ""))
-                elif changed := self._changed_again(table, change, row):
-                    self._ledger.add_row_conflict(_clash(table, chain, change, changed))
-                elif before is not None:
-                    result = self._merge(table, step, row, before, after)
             if result is not None:
                 track = self._track(table, _key(table, result), found)
                 if after is None and track.freed_by is not None and not table.lookup.is_scan:
                     chain = track.freed_by  # the mistake has replaced the row
+                    if track.was_gone:  # only the user knows whether that delete was meant for the old row too
+                        self._ledger.add_row_conflict(Conflict(chain, chain, ConflictKind.ROW_GONE, ""))
                 track.freed_by = None
-                track.rows.append((chain, result))
+                track.rows.append((chain, result, rewritten))
             if chain != step:
                 self._ledger.link(step, chain)
             self._add_moves(table, step, chain, row, result)
         self._session.tick()
 
-    def _changed_again(self, table: UndoTable, change: _Traced, row: _Row) -> Collection[int]:
+    def _follow_rewrites(
+        self, table: UndoTable, chain: int, change: _Traced, row: _Row, newer: _Rewritten
+    ) -> _Rewritten:
+        """Add an update to what the newer steps of its row have found, and enter the result so far in the ledger."""
+        step, _, before, after, changed = change
+        if before is None or after is None:
+            return newer
+        own = {at for at in _compared(table, changed) if at in newer.columns or row[at] != after[at]}
+        if not own:
+            return newer
+        wrong = newer.wrong - own | {at for at in own if row[at] != before[at]}
+        for rule, role, positions in self._constraints.ends[table.name]:
+            if role is Role.HOLDER and self._constraints.rules[rule].is_foreign and not wrong.isdisjoint(positions):
+                return newer  # a conflict at once, whose moves show the ledger that the parent does not come back
+        found = _Rewritten(newer.step if newer.columns else step, newer.columns | own, wrong)
+        self._ledger.add_rewritten(step, own)
+        self._ledger.suspect(chain, _clash(table, chain, found.step, wrong) if wrong else None)
+        return found
+
+    def _take_back(self, table: UndoTable, chain: int, change: _Traced, row: _Row, left: frozenset[int]) -> _Row | None:
+        """Return a row after the undo of an insert or an update, in which the columns `left` are not written."""
+        step, _, before, after, _ = change
+        if changed := self._changed_again(table, change, row, left):
+            self._ledger.add_row_conflict(_clash(table, chain, step, changed))
+        elif before is not None and after is not None:
+            if left and not self._assignments[step].columns:
+                self._ledger.add_needless(step, chain, Needless.RESTORED)
+            return self._merge(table, step, row, before, after)
+        return before
+
+    def _changed_again(self, table: UndoTable, change: _Traced, row: _Row, left: frozenset[int]) -> Collection[int]:
         """Return the columns whose later values keep a change from being undone. Or else note how to undo it."""
         step, mapped, before, after, changed = change
         assert after is not None
-        later = {position for position in table.plain if row[position] != after[position]}
+        later = {position for position in table.plain if row[position] != after[position]} | left
         if before is None:
             return later - table.kept
-        # A later time of ON UPDATE CURRENT_TIMESTAMP would be there without the mistake too, so it stays.
-        if clashing := later & (changed - table.stamped if table.is_narrowed else changed - table.stamped or changed):
+        if clashing := (later - left) & _compared(table, changed):
             return clashing
         undone = changed - later
         stale = [formula for formula in table.formulas_of(undone) if formula.inputs & (later | table.mixed)]
@@ -194,7 +272,9 @@ class Survey:
         result = row | {position: before[position] for position in columns if position in before}
         for position, inputs in table.formulas_of(columns):
             if position in result:
-                is_known = not inputs & table.mixed and all(row[source] == after[source] for source in inputs)
+                is_known = not inputs & table.mixed and all(
+                    row[at] == after[at] and result[at] == before[at] for at in inputs
+                )
                 result[position] = before[position] if is_known else _UNKNOWN
         return result
 
@@ -229,11 +309,17 @@ class Survey:
             self._has_stored_tracks = True
 
 
-def _clash(table: UndoTable, chain: int, change: _Traced, positions: Collection[int]) -> Conflict:
+def _compared(table: UndoTable, changed: frozenset[int]) -> frozenset[int]:
+    """Return the columns of an update in which a later value can be a conflict. A later time of ON UPDATE
+    CURRENT_TIMESTAMP would be there without the mistake too, so it stays.
+    """
+    return changed - table.stamped if table.is_narrowed else changed - table.stamped or changed
+
+
+def _clash(table: UndoTable, chain: int, step: int, positions: Collection[int]) -> Conflict:
     names = table.names(positions)
-    has_rest = change.before is not None and bool(change.changed.difference(positions, table.stamped))
-    clash = Clash(str(table.name), [column_name(table.name, name) for name in names], has_rest)
-    return Conflict(chain, change.step, ConflictKind.CHANGED, ", ".join(names), clash.encode())
+    columns = json.dumps([column_name(table.name, name) for name in names])
+    return Conflict(chain, step, ConflictKind.CHANGED, ", ".join(names), columns)
 
 
 def _whole_rows(group: Group) -> Iterator[_Traced]:

@@ -90,7 +90,7 @@ class Writer:
         problem = "has triggers" if table.sees_triggers else f"may have triggers ({user} lacks TRIGGER to see them)"
         return CannotUndoError(
             f"{table.name} {problem}, which SQL would run again, and {user} may not run BINLOG statements. Use an "
-            f"account with {privileges}, or leave that table out with --table",
+            f"account with {privileges}, or add --keep-table {table.name} to leave that table as it is",
             Obstacle.TRIGGERS,
         )
 

@@ -4,7 +4,8 @@
 `lineage`     finds the old column behind each present one
 `values`      converts a value to another type, and computes the default of a new column
 `table`       converts the images of one table; `follow` does so for a mistake, or refuses it
+`members`     follows the members of ENUM and SET columns through DDL; `old_members` finds that DDL
 
-The log has each new definition, but never the old one. That is known only from the table map, or from the spare server.
-Whatever these leave open is not guessed.
+A migration has a column's new definition, but not its old one. That is known from the table map, from the spare server,
+or for members from earlier DDL. Whatever these leave open is not guessed.
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from kingbus_node.binlog.invert import RowRun
 from kingbus_node.binlog.table_names import TableName
@@ -11,6 +12,7 @@ from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.tables import has_triggers
 from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError, Obstacle
 from kingbus_node.jobs.recovery.undo.migrations.lineage import Migration
+from kingbus_node.jobs.recovery.undo.migrations.old_members import OldMembers
 from kingbus_node.jobs.recovery.undo.migrations.table import Conversion, PresentTable
 from kingbus_node.jobs.recovery.undo.migrations.values import UncertainError, UnknownDefinitionError
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Part
@@ -28,7 +30,7 @@ class Migrated:
 
 
 def follow_migrations(
-    session: DbaSession, mistake: Mistake, migrations: Mapping[Part, Sequence[Migration]]
+    session: DbaSession, mistake: Mistake, migrations: Mapping[Part, Sequence[Migration]], members: OldMembers
 ) -> Migrated:
     """Give those parts the present columns of their tables. Raises CannotUndoError and ServerError."""
     result = Migrated()
@@ -41,7 +43,9 @@ def follow_migrations(
             is_oldest = part.table not in tables
             if is_oldest:
                 tables[part.table] = PresentTable(session, part.table)
-            conversions[key] = Conversion(tables[part.table], migrations[part], run.table.map, part.columns)
+            conversions[key] = Conversion(
+                tables[part.table], migrations[part], run.table.map, part.columns, partial(members.find, part)
+            )
             if is_oldest:
                 result.notes += _describe(part.table, migrations[part], conversions[key])
             if conversions[key].computed and not result.needs_sql:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import TypeAlias
 
 import numpy as np
@@ -21,6 +22,7 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.recovery.inversion.tables import local_times
 from kingbus_node.jobs.recovery.undo.migrations.clauses import NoLiteral
 from kingbus_node.jobs.recovery.undo.migrations.lineage import UNLOGGED, Lineage, Migration, locate, trace
+from kingbus_node.jobs.recovery.undo.migrations.members import Members
 from kingbus_node.jobs.recovery.undo.migrations.types import (
     STRINGS,
     Charsets,
@@ -74,9 +76,12 @@ class Conversion:
         migrations: Sequence[Migration],
         old: TableMap,
         old_columns: Sequence[TableColumn] | None = None,
+        find_members: Callable[[str], Members | None] = lambda _column: None,
     ) -> None:
-        """`migrations`: all since `old`, in order. `old_columns`: the definition behind `old`, if it is known."""
-        self._table, self._old = table, old
+        """`migrations`: all since `old`, in order. `old_columns`: the definition behind `old`, if it is known.
+        `find_members` is asked, by a column's old name, only for members that are needed and that neither of them has.
+        """
+        self._table, self._old, self._find_members = table, old, cache(find_members)
         self._keeps_nulls = not any(alter.adds_primary_key for _, alter in migrations)
         if old_columns is None:
             names = [column.name for column in old.columns[: len(old.columns) - table.hidden]]
@@ -123,7 +128,11 @@ class Conversion:
         if len(values) > rows and self._table.columns[at].name.lower() not in self._table.key:
             # An undo neither compares nor writes what an update has left alone, so NULL can stand in for that.
             needed = {one for pair in zip(values, values[rows:], strict=False) if pair[0] != pair[1] for one in pair}
-        results = {}
+        source, results = self.sources[at], {}
+        if source is not None and needed - {None}:
+            old = self._old_types[source]
+            if old.kind in (ColumnType.ENUM, ColumnType.SET) and old.members is None:
+                self._old_types[source] = replace(old, members=self._find_members(self._lineages[at].old_name))
         for value in set(values):
             try:
                 results[value] = self._convert_value(at, value)

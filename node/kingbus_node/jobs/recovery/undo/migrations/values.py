@@ -60,7 +60,7 @@ def converted(data: bytes | None, old: DataType, new: DataType) -> bytes | None:
         return _time(whole, part * 100 ** (3 - width), new, is_negative=packed < 0)
     if new.kind in (_T.ENUM, _T.SET):
         if old.members is None:
-            raise UnknownDefinitionError("the binlog does not say which members it had")
+            raise UnknownDefinitionError("neither the binlogs nor a dump show which members it had before")
         # A server shows a character beyond utf8mb3 as a question mark.
         is_kept = old.members == (new.members or ())[: len(old.members)] and "?" not in "".join(old.members)
         _require(is_kept, "its members were reordered, renamed or removed")

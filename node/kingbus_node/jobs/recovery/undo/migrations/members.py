@@ -1,0 +1,94 @@
+"""Follow the members of ENUM and SET columns through DDL. A statement that is not understood erases them. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TypeAlias
+
+from kingbus_node.binlog.changed_tables import ChangeParser, Statement
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.binlog.tokens import NotUnderstoodError
+from kingbus_node.jobs.recovery.undo.migrations.clauses import AlterParser
+from kingbus_node.jobs.recovery.undo.migrations.types import read_type
+from kingbus_node.util.sql_syntax import NO_BACKSLASH_ESCAPES
+
+Members: TypeAlias = tuple[str, ...]
+
+
+class MemberHistory:
+    """The members that an unbroken series of statements has defined. `fold` is as in `altered_tables`."""
+
+    def __init__(self, fold: Callable[[str], str]) -> None:
+        self._fold = fold
+        self._tables: dict[TableName, dict[str, Members]] = {}  # that may exist; columns are in lower case
+        self._complete: set[str | None] = set()  # the databases that have no other tables
+        self._temporary: set[TableName] = set()  # a statement with such a name may mean either table
+
+    def of(self, table: TableName, column: str) -> Members | None:
+        table = self._folded(table)
+        return None if table in self._temporary else self._tables.get(table, {}).get(column)
+
+    def take(self, statement: Statement) -> None:
+        parser = None
+        try:
+            parser = ChangeParser(statement.text, statement)
+            self._take(parser, [self._folded(change.table) for change in parser.changes()], statement)
+        except (NotUnderstoodError, RecursionError):
+            if parser is None or parser.verb in ("CREATE", "ALTER", "RENAME", "DROP"):
+                text = statement.text.lower()
+                self._tables |= {name: {} for name in self._tables if str(name.table).lower() in text}
+                self._complete.clear()
+
+    def _take(self, parser: ChangeParser, names: list[TableName], statement: Statement) -> None:
+        tables = self._tables
+        match parser.verb, parser.kind:
+            case _ if parser.temporary:
+                self._temporary.update(names)
+            case "CREATE" | "DROP", "DATABASE" | "SCHEMA" if parser.verb == "DROP" or not parser.if_exists:
+                database = self._folded(parser.subject).database
+                self._tables = {name: columns for name, columns in tables.items() if name.database != database}
+                self._complete.add(database)
+            case "CREATE", "TABLE":
+                # MySQL logs IF NOT EXISTS although the table exists.
+                if not parser.if_exists or (names[0] not in tables and names[0].database in self._complete):
+                    like = parser.like and self._folded(parser.like)
+                    tables[names[0]] = dict(tables.get(like, {})) if like else _read_create(statement)
+            case "ALTER", "TABLE":
+                old = tables.get(names[0], {})
+                tables.update({name: {} for name in names})
+                with suppress(NotUnderstoodError):
+                    tables[names[0]] = _altered(old, statement)
+            case "RENAME", "TABLE" | "TABLES":
+                for source, target in zip(names[::2], names[1::2], strict=True):
+                    tables[target] = tables.pop(source, {})
+            case "DROP", "TABLE" | "TABLES":
+                for name in names:
+                    tables.pop(name, None)
+
+    def _folded(self, name: TableName) -> TableName:
+        return TableName(*(part and self._fold(part) for part in name))
+
+
+def _read_create(statement: Statement) -> dict[str, Members]:
+    tokens, found = AlterParser(statement), {}
+    separator = tokens.find("(")
+    while separator in ("(", ","):
+        with suppress(NotUnderstoodError):  # an index or a constraint
+            name = tokens.identifier().lower()
+            if tokens.token in ("ENUM", "SET"):
+                found[name] = read_type(tokens, escapes=not statement.sql_mode & NO_BACKSLASH_ESCAPES).members
+        separator = tokens.find(",", ")")
+    return {name: members for name, members in found.items() if members}
+
+
+def _altered(columns: dict[str, Members], statement: Statement) -> dict[str, Members]:
+    clauses = AlterParser(statement).read().clauses
+    result = {name: members for name, members in columns.items() if all(name not in one[:2] for one in clauses)}
+    for old, new, declaration, is_conditional in clauses:
+        members = declaration.type.members if declaration else columns.get(old)
+        if is_conditional:  # ADD COLUMN IF NOT EXISTS may have been skipped
+            members = members if members == columns.get(new) else None
+        if new and members:
+            result[new] = members
+    return result

@@ -1,0 +1,118 @@
+"""Find the members that an ENUM or a SET had at the time of a mistake, in earlier DDL or in a backup."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement
+from kingbus_node.binlog.commit_time import SECOND
+from kingbus_node.binlog.filtering.transactions import control_statement
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.binlog.walk import walk_events
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
+from kingbus_node.jobs.recovery.search.cluster import ServedBinlogs
+from kingbus_node.jobs.recovery.search.model import Criteria, Gap, Run
+from kingbus_node.jobs.recovery.search.scanner import Scanner
+from kingbus_node.jobs.recovery.undo.log import ClusterLog
+from kingbus_node.jobs.recovery.undo.migrations.members import MemberHistory, Members
+from kingbus_node.jobs.recovery.undo.origin import Origin, Part
+from kingbus_node.store.errors import StoreError
+
+_HOUR: Final = 3600 * SECOND
+_GROWTH: Final = 8  # of the period that is searched, so that the cost depends on the age of the DDL
+
+
+class OldMembers:
+    """Methods raise OperationError, ServerError, ConfigError and OSError."""
+
+    def __init__(
+        self, context: JobContext, source: DbaSession, log: ClusterLog, fold: Callable[[str], str], cache: Path | None
+    ) -> None:
+        self._context, self._source, self._log, self._fold, self._cache = context, source, log, fold, cache
+        self._search = lru_cache(1)(lambda origin: (list[MemberHistory](), self._histories(origin)))
+
+    def find(self, part: Part, column: str) -> Members | None:
+        """Return the members of a column just before a change, or None if nothing shows them."""
+        tried, further = self._search(part.origin)
+        while not (found := next(filter(None, (history.of(part.table, column) for history in tried)), None)):
+            if (history := next(further, None)) is None:
+                return None
+            tried.append(history)
+        return found
+
+    def _histories(self, origin: Origin) -> Iterator[MemberHistory]:
+        """Yield histories that end just before a transaction, the cheapest first."""
+        served = ServedBinlogs(self._context.client)
+        yield self._from_log(served.read(max(0, origin.committed - _HOUR)), origin)
+        note = self._source.observer.note_once
+        note("Looking for the old members of an ENUM or SET column in the backups and in earlier binlogs …")
+        try:
+            yield self._from_backup(origin)
+        except (OperationError, StoreError) as error:
+            if isinstance(error, OperationError) and error.reason is Reason.INTERRUPTED:
+                raise
+            note(f"No backup shows them: {error}")
+        age = _HOUR
+        for log in (served, self._log):
+            log.starts_at_oldest &= log is served
+            with suppress(CannotUndoError):  # the archive cannot be read
+                while not log.starts_at_oldest and age < origin.committed:
+                    age *= _GROWTH
+                    yield self._from_log(log.read(max(0, origin.committed - age)), origin)
+
+    def _from_log(self, runs: Iterable[Run | Gap], origin: Origin) -> MemberHistory:
+        def watch(statement: Statement, _name: str, place: FilePosition) -> None:
+            if not place.reaches(origin.start) and place.file != broken_file:
+                history.take(statement)
+
+        history, scanner = MemberHistory(self._fold), Scanner(Criteria(kinds=frozenset()), None, watch)
+        broken_file, has_gap_inside = "", False
+        for run in runs:
+            if isinstance(run, Run) and has_gap_inside:
+                broken_file, has_gap_inside = run.file, False
+            for found in scanner.scan(run) if isinstance(run, Run) else [run]:
+                self._source.tick()
+                if isinstance(found, Gap):  # which may hide DDL
+                    history, has_gap_inside = MemberHistory(self._fold), not found.is_placed
+                elif scanner.last is not None and scanner.last.reaches(origin.start):
+                    return history
+        return MemberHistory(self._fold)
+
+    def _from_backup(self, origin: Origin) -> MemberHistory:
+        """Read the definitions of the newest dump before a transaction, and the DDL between the two."""
+        from kingbus_node.jobs.copies.dump_contents import DumpContents
+        from kingbus_node.jobs.copies.sql_dump import SqlDump
+        from kingbus_node.jobs.recovery.restore.choose_dump import choose_dump
+        from kingbus_node.jobs.recovery.restore.job import await_target
+        from kingbus_node.jobs.recovery.restore.start import replayed_events, replays
+        from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+
+        source, history = self._source, MemberHistory(self._fold)
+        context = replace(self._context, archive_name=self._log.archive.parts[-1].name)
+        target = (
+            RestoreTarget(gtid=origin.name, before=True) if origin.has_gtid else RestoreTarget(position=origin.start)
+        )
+        with (
+            tempfile.TemporaryDirectory(prefix="kingbus-undo-", dir=self._cache) as directory,
+            closing(await_target(context, target, Path(directory) / "log")) as restore,
+        ):
+            dump, start = choose_dump(
+                restore, source, None, (), accept_partial=False, clone_login=None, offers_files=False
+            )
+            assert isinstance(dump, SqlDump)
+            for statement in DumpContents(dump, source.tick).definitions():
+                history.take(statement)
+            is_replayed = replays(restore, start, ())
+            for event in walk_events(replayed_events(restore, start, source.tick), frozenset(STATEMENT_EVENTS)):
+                if not control_statement(event.head, checksum=False) and is_replayed(event.transaction.gtid):
+                    history.take(Statement.read(event.reader))
+        return history
