@@ -260,7 +260,7 @@ def test_range_is_undone_once_and_undos_are_left_out(site):
     until = f"--until=@{now(site)}"
     site.run(BOTH)
     with site.unchanged():
-        assert "Later matches, which stay: 1" in site.undo(*search)["stderr"]
+        assert "Later matches are not undone: 1" in site.undo(*search)["stderr"]
         assert site.undo(*search, until)["rows_undone_before"] == 4
 
 

@@ -113,7 +113,7 @@ class Matches:
             self._later += 1
         elif len(self._found) == MAX_TRANSACTIONS:
             raise CannotUndoError(
-                f"more than {MAX_TRANSACTIONS:,} transactions match, that many by {_time(match.commit.time)}. Undo "
+                f"more than {MAX_TRANSACTIONS:,} transactions match up to {_time(match.commit.time)}. Undo "
                 "shorter ranges, newest first",
                 Obstacle.TOO_LARGE,
             )
@@ -140,13 +140,13 @@ class Matches:
             count = "1 transaction matches" if len(times) == 1 else f"{len(times):,} transactions match"
             yield f"{count}, from {_time(min(times))} to {_time(max(times))}."
         if self._last:
-            yield "The range is that of the first run of this search."
+            yield "This search has run before, so it uses the time range of that first run."
         if self._later:
-            yield f"Later matches, which stay: {self._later:,}. To undo them too, give --time and --until as dates."
+            yield f"Later matches are not undone: {self._later:,}. To include them, give --time and --until as dates."
         if self._undos:
-            yield f"Transactions of earlier undos, which stay: {self._undos:,}."
+            yield f"Transactions of earlier undos are not undone: {self._undos:,}."
         if self._ddl:
-            yield f"DDL in the range, which stays: {list_some(self._ddl)}."
+            yield f"DDL in the time range is not undone: {list_some(self._ddl)}."
 
 
 def _digest(text: str) -> str:

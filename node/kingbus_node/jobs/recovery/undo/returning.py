@@ -129,13 +129,13 @@ class Returning:
                         "whole, rename the new one first. `kingbus restore --table` also has the triggers."
                     )
             elif lost.removal.drops_partitions:
-                yield f"The dropped partitions of {name} do not return: their rows go to those that it has now."
+                yield f"The dropped partitions of {name} are not created again. Their rows go to its other partitions."
         if self.staged and self._session.observer.dry_run:
             yield "A dry run creates no table, so it neither shows these rows nor checks them for conflicts."
         for name in self._low:
             yield f"AUTO_INCREMENT of {name} goes back up to {self._counters[name]}."
         for database in {lost.name.database for lost in self._pending if lost.removal.tables[0].table is None}:
-            yield f"The views, routines and events of {database} do not return. A restore of a whole server has them."
+            yield f"The views, routines and events of {database} are not restored. To get them, restore a server."
 
     @contextmanager
     def staging(self) -> Iterator[None]:
