@@ -141,8 +141,9 @@ class Undos:
         (self._dba.directory / "my.cnf").write_text(f"[client]\nuser = {_OWNER if way.as_owner else 'root'}\n")
         arguments = [*gtids, *dice.choice([[], ["--batch-rows=7"]])]
         causes = {WITH_TRIGGERS[1]: WITH_TRIGGERS[0]}  # the rows of a trigger belong to its table
-        names = sorted({causes.get(change.table, change.table) for change in changes})
+        names = sorted({change.table for change in changes})
         dice.shuffle(names)
+        names = list(dict.fromkeys(causes.get(name, name) for name in names))
         conflicts = 0
         for group in (names[::2], names[1::2]) if way.by_table else (names,):
             selection = [f"--table={DATABASE}.{name}" for name in group] if way.by_table else []

@@ -122,7 +122,7 @@ def test_dropped_database_returns_with_an_earlier_mistake_undone(site):
     names = site.mistake("UPDATE t SET n = 0; DROP DATABASE d")
     result = site.undo(*names)
     assert result["tables"] == ["d.c", "d.t"]
-    assert "views, routines and events of d do not return" in result["stderr"]
+    assert "views, routines and events of d are not restored" in result["stderr"]
     assert site.state() == before
     with site.unchanged():
         site.undo(*names)

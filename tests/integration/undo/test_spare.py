@@ -235,7 +235,6 @@ def test_cascade_into_a_table_that_the_mistake_then_drops(site):
     assert "nothing is restored" in site.with_spare(*names)["stderr"]
     site.assert_equals_twin()
     names = site.mistake("SET binlog_format = ROW; DELETE FROM p WHERE id = 3")
-    assert site.with_spare(*names, "--table=d.p", code=3)["reason"] == "cascade"
     site.with_spare(*names, "--table=d.p", "--accept-cascades")
     assert "have also changed d.p" in site.with_spare(*names, "--table=d.c")["stderr"]
     site.assert_equals_twin()
@@ -313,4 +312,35 @@ def test_search_and_columns_choose_from_a_difference_and_leave_the_returned_tabl
         with site.unchanged():
             site.with_spare(since, *search)
             site.with_spare(since, *search, f"--until=@{now(site)}")
+    site.assert_equals_twin()
+
+
+@releases("mariadb-10.11")
+def test_cascades_and_triggers_belong_to_the_selected_statement(site):
+    site.begin(FAMILY, ITEMS.format("t"), TRIGGER)
+    since = f"--time=@{now(site)}"
+    site.run("SET binlog_format = ROW; BEGIN; DELETE FROM p WHERE id = 1; UPDATE t SET price = 0; COMMIT")
+    site.run("UPDATE twin.t SET price = 0")
+    site.work("DELETE FROM c WHERE id = 4")
+    site.run(STATEMENT + "DELETE FROM t WHERE id = 1")
+    site.with_spare(since, "--table=d.p", "--table=d.t", "--type=delete")
+    site.assert_equals_twin()
+
+    names = site.mistake(STATEMENT + "BEGIN; DELETE FROM c WHERE id = 3; DELETE FROM p WHERE id = 1; COMMIT")
+    assert "--whole-transactions" in site.with_spare(*names, "--table=d.p", code=3)["stderr"]
+    site.with_spare(*names, "--table=d.p", "--whole-transactions")
+    site.assert_equals_twin()
+
+
+@releases("mariadb-10.11")
+def test_dump_shows_the_old_members_without_a_spare(site):
+    site.begin(
+        "SET sql_log_bin = 0; CREATE TABLE t (id INT PRIMARY KEY, a ENUM('x', 'ü'), b ENUM('ü', 'x'))",
+        "SET sql_log_bin = 1; INSERT INTO t VALUES (1, 'ü', 'ü')",
+    )
+    site.work("ALTER TABLE t CHANGE b c ENUM('x', 'ü')")
+    names = site.mistake("SET binlog_format = ROW; DELETE FROM t")
+    site.work("ALTER TABLE t MODIFY a ENUM('x', 'ü', 'z'), MODIFY c ENUM('x', 'ü', 'z')")
+    assert "--spare HOST:PORT" in site.undo(*names, code=3)["stderr"]  # without the archive's settings
+    site.undo(*names, f"--config={site.archived.config}")
     site.assert_equals_twin()

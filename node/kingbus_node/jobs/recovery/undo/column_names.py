@@ -81,6 +81,10 @@ class SourceColumns:
         migrations = [migration for _, migration in history[len(history) - later :] if migration]
         try:
             present = PresentTable(self._server(), table.name)
+        except UncertainError:  # a type that cannot be converted, which matters only after a migration
+            unaltered = None if later else self._present(table.name)
+            return unaltered if unaltered and len(unaltered) == len(table.columns) else None
+        try:
             sources = Conversion(present, migrations, table).sources
         except UncertainError:
             return None

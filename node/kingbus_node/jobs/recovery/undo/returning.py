@@ -113,8 +113,8 @@ class Returning:
         for lost in self._pending:
             name, triggers = lost.name, lost.triggers
             if lost in self._absent:
-                also = f" and {len(triggers)} {'trigger' if len(triggers) == 1 else 'triggers'}" if triggers else ""
-                yield f"{name} returns with its definition{also}. Until it is complete, it is {lost.staging}."
+                also = f", with {len(triggers)} {'trigger' if len(triggers) == 1 else 'triggers'}" if triggers else ""
+                yield f"{name} will be created again{also}. While it is being filled, its name is {lost.staging}."
                 if name not in shadowed_tables(lost.staging):
                     yield "Warning: that name is cut short, so a table filter that names the table must list it too."
                 collation = self._collation(name.database)
