@@ -379,7 +379,7 @@ def test_possible_cascade_is_refused_unless_it_is_accepted_or_logged(site):
             result = site.undo(*names, code=3)
         assert result["reason"] == "cascade"
         assert "in d.c, d.p from a backup" in result["stderr"]
-    site.undo(*names, *([] if is_logged else ["--accept-cascades"]))
+    site.undo(*names, "--table=d.p", *([] if is_logged else ["--accept-cascades"]))
     assert site.run("SELECT COUNT(*), (SELECT COUNT(*) FROM c) FROM p") == [(2, 2 if is_logged else 1)]
 
 
