@@ -71,7 +71,7 @@ def undo(changes: Sequence[Change], tables: Tables, rekeyed: Collection[str]) ->
         result = {name: list(rows) for name, rows in tables.items()}
         kept = [(row, change) for row, change in numbered if row not in conflicts]
         try:
-            kept = _take_all_back(kept, result, rekeyed)
+            kept = _take_all_back(kept, result, rekeyed, _displaced_rows(numbered))
             _check_foreign_keys(kept, [(row, change) for row, change in numbered if row in conflicts], result)
         except _BlockedError as blocked:
             own = [change for row, change in numbered if row == blocked.row]
@@ -95,7 +95,21 @@ def _number_rows(changes: Sequence[Change]) -> list[int]:
     return numbers
 
 
-def _take_all_back(changes: _Numbered, result: Mapping[str, list[Row]], rekeyed: Collection[str]) -> _Numbered:
+def _displaced_rows(changes: _Numbered) -> set[int]:
+    """Return the rows that must be gone, because a later one of the changes has given their key to another row."""
+    holders, displaced = {}, set()
+    for row, (table, before, after) in changes:
+        if before is not None:
+            holders.pop((table, _identity(before)), None)
+        if after is not None:
+            displaced.add(holders.get((table, _identity(after))))
+            holders[table, _identity(after)] = row
+    return displaced - {None}
+
+
+def _take_all_back(
+    changes: _Numbered, result: Mapping[str, list[Row]], rekeyed: Collection[str], displaced: Collection[int]
+) -> _Numbered:
     """Take changes back, newest first. Return those that had something to undo. Raises _BlockedError."""
     undone, deleted, repaired = [], set(), {}
     for index, (row, change) in reversed(list(enumerate(changes))):
@@ -104,7 +118,7 @@ def _take_all_back(changes: _Numbered, result: Mapping[str, list[Row]], rekeyed:
         if after is None and row in deleted:
             raise _BlockedError(row, "row_gone")
         has_one_key = after and KEY in after and (before or after)[KEY] == after[KEY]
-        if current is None and has_one_key and change.table not in rekeyed:
+        if (current is None or row in displaced) and has_one_key and change.table not in rekeyed:
             deleted.add(row)
             continue
         if current and before:

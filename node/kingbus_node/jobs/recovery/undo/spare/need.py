@@ -6,13 +6,12 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, partial
 
 from kingbus_node.binlog.invert import MappedTable
-from kingbus_node.binlog.table_names import ChangeKind, TableName
+from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.columns import TableColumn
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.recovery.inversion.cascades import Cascade
-from kingbus_node.jobs.recovery.inversion.obstacles import Obstacle
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin
 
 
@@ -38,26 +37,6 @@ def find_incomplete(
         if lacking or has_lost_keys or (acting and _may_cascade(mistake, origin, acting, columns)):
             found[origin] = lacking
     return dict(reversed(found.items()))
-
-
-def check_children(source: DbaSession, mistake: Mistake, origin: Origin) -> None:
-    """Raise CannotUndoError if --table chooses a table, but not one to which its changes may have cascaded."""
-    kinds = {kind for some in origin.transaction.kinds for kind in some}
-    parents = set(origin.transaction.tables)
-    seen = set(parents)
-    while parents:
-        keys = read_foreign_keys(source, parents, may_list=source.grants.has("PROCESS"))
-        children = {
-            key.child
-            for parent in parents
-            for key in _keys_to(parent, keys)
-            if (key.on_delete and ChangeKind.DELETE in kinds) or (key.on_update and ChangeKind.UPDATE in kinds)
-        }
-        if left_out := sorted(child for child in children if not mistake.matches(child)):
-            reason = f"may have cascaded to {left_out[0]}. Name that with --table too, or add --accept-cascades"
-            raise origin.transaction.cannot_undo(Obstacle.CASCADE, reason)
-        parents = children - seen
-        seen |= children
 
 
 def _read_columns(source: DbaSession, name: TableName) -> Sequence[TableColumn]:

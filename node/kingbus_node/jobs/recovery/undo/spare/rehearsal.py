@@ -108,7 +108,7 @@ class Rehearsal:
             with standing_in(spare, self._reach.definers if loaded else (), {str(name.database) for name in loaded}):
                 notes = into.run(plan, self._serve, self._listen, self._directory, at_target)
         if others := list_some(list(map(str, self._reach.left_out()))):
-            notes.append(f"The transactions may also have changed {others}, which --table leaves out.")
+            notes.append(f"The transactions may also have changed {others}. Your options leave those changes out.")
         return notes
 
     def _open(self, origin: Origin, *, before: bool) -> closing[Restore]:
@@ -218,7 +218,7 @@ def _read_tables(bench: Workbench, names: Iterable[TableName]) -> dict[TableName
 
 def check_kind(origin: Origin, name: TableName, table: TableDefinition) -> None:
     """Raise CannotUndoError for a table whose changes no undo takes back."""
-    refuse, others = origin.transaction.cannot_undo, "--table undoes the other tables"
+    refuse, others = origin.transaction.cannot_undo, f"To undo the other tables, add --keep-table {name}"
     if table.kind != "BASE TABLE":
         raise refuse(Obstacle.TABLE_TYPE, f"may have changed {name}, whose type is {table.kind}. {others}")
     if table.engine != "InnoDB":

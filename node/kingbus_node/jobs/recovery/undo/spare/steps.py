@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.invert import RowRun
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
@@ -29,12 +28,13 @@ from kingbus_node.jobs.recovery.undo.advice import spare_helps
 from kingbus_node.jobs.recovery.undo.log import ClusterLog
 from kingbus_node.jobs.recovery.undo.mistake import Mistake, Origin, Part
 from kingbus_node.jobs.recovery.undo.request import UndoRequest
+from kingbus_node.jobs.recovery.undo.selection import Selection
 from kingbus_node.jobs.recovery.undo.since import LogSince
 from kingbus_node.jobs.recovery.undo.source import check_own_writes
 from kingbus_node.jobs.recovery.undo.spare.images import LoggedRows
-from kingbus_node.jobs.recovery.undo.spare.need import check_children, find_incomplete
+from kingbus_node.jobs.recovery.undo.spare.need import find_incomplete
 from kingbus_node.jobs.recovery.undo.spare.ordering import ordered_changes, ordered_rows
-from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, Difference, SpareRecord
+from kingbus_node.jobs.recovery.undo.spare.record import FORGET_RECORD, SpareRecord
 from kingbus_node.jobs.recovery.undo.spare.rehearsal import NothingToCompareError, Rehearsal, check_kind
 from kingbus_node.jobs.recovery.undo.spare.series import NotTraceableError, event_digest
 from kingbus_node.jobs.recovery.undo.spare.tracing import Tracer
@@ -50,7 +50,14 @@ _PING_INTERVAL: Final = 10.0  # seconds
 
 
 def complete_from_spare(
-    context: JobContext, request: UndoRequest, source: DbaSession, log: ClusterLog, mistake: Mistake, *, whole: bool
+    context: JobContext,
+    request: UndoRequest,
+    source: DbaSession,
+    log: ClusterLog,
+    mistake: Mistake,
+    selection: Selection,
+    *,
+    whole: bool,
 ) -> None:
     """Give the mistake the row changes that the binlog lacks, or with `whole`, all. This changes the spare, even in a
     dry run. Raises OperationError, ServerError, ConfigError, StoreError, sqlite3.Error and OSError.
@@ -60,8 +67,7 @@ def complete_from_spare(
     if not incomplete:
         return
     _check_transactions(source, incomplete)
-    for origin in incomplete if request.tables and not request.accept_cascades else ():
-        check_children(source, mistake, origin)
+    selection.follow_cascades(incomplete)
     if not str(request.choice):  # which may leave out any table
         _check_tables(source, log, incomplete)
     if context.dry_run:
@@ -77,7 +83,9 @@ def complete_from_spare(
         spare.lock()
 
         def complete(series_log: ClusterLog | None) -> None:
-            record = _find_differences(context, request, spare, mistake, incomplete, directory, series_log)
+            record = _find_differences(
+                context, request, spare, mistake, incomplete, directory, series_log, selection.key
+            )
             _read_record(spare, record, log, mistake, incomplete)
 
         try:
@@ -131,7 +139,7 @@ def _check_tables(source: DbaSession, log: ClusterLog, incomplete: Collection[Or
         check_kind(named[name], name, table)
     if any(origin.transaction.removal for origin in incomplete):  # only its old definition tells what may follow that
         return
-    with closing(Mistake(())) as sketch:
+    with closing(Mistake()) as sketch:
         for origin in incomplete:
             parts = {name: Part(origin, name, 1, 1) for name in origin.transaction.tables if name in present}
             sketch.origins.append(replace(origin, parts=parts))
@@ -170,10 +178,10 @@ def _find_differences(
     incomplete: Mapping[Origin, Collection[TableName]],
     directory: Path,
     series_log: ClusterLog | None,
+    patterns: list[str],
 ) -> SpareRecord:
     archive = str(context.archive_name)
     events = [f"{origin.event.hex()} {name}" for origin, names in incomplete.items() for name in ("", *names)]
-    patterns = sorted(repr((one.database.pattern, one.table.pattern)) for one in request.tables)
     record = SpareRecord.read(spare)
     if record and record.series is not None:
         digests = {event_digest(origin.event) for origin in incomplete}
@@ -230,14 +238,7 @@ def _trace_series(
             for one in differences:
                 if rows := tracer.rows(digest, one.table):
                     for run in ordered_rows(one, *rows, spare.tick):
-                        _add_difference(mistake, origin, one, run)
-
-
-def _add_difference(mistake: Mistake, origin: Origin, difference: Difference, run: RowRun) -> None:
-    if mistake.matches(difference.table):
-        mistake.add_difference(origin, run, difference.columns)
-    else:
-        mistake.other_tables.add(difference.table)
+                        mistake.add_difference(origin, run, one.columns)
 
 
 def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, origins: Collection[Origin]) -> None:
@@ -249,8 +250,10 @@ def _read_differences(spare: DbaSession, record: SpareRecord, mistake: Mistake, 
             old, new = rows.take(one.table, one.old_rows), rows.take(one.table, one.new_rows)
             for run in ordered_changes(one, old, new, spare.tick):
                 if one.transaction in named:
-                    _add_difference(mistake, named[one.transaction], one, run)
-    stored = (table for table in record.lost if table.transaction in named and mistake.matches(table.name))
+                    mistake.add_difference(named[one.transaction], run, one.columns)
+    stored = (
+        one for one in record.lost if one.transaction in named and mistake.matches(one.name, named[one.transaction])
+    )
     mistake.lost += (table.lost_by(named[table.transaction]) for table in stored)
     found = {(lost.origin, str(lost.name).lower()) for lost in mistake.lost}
     for origin in (origin for origin in origins if origin.transaction.removal):
