@@ -85,10 +85,9 @@ def main():
     parser.add_argument("--release", default=MYSQL)
     parser.add_argument("--rounds", type=int, default=200)
     options, done = parser.parse_args(), threading.Event()
-    mode = "automatic" if options.release.startswith("mysql") else "manual"
     with temporary_pool("leader-changes", lean=True) as pool, ExitStack() as stack:
         stack.callback(done.set)
-        stage = FailoverEnv.start(pool, options.release, pool.directory / "stage", mode=mode)
+        stage = FailoverEnv.start(pool, options.release, pool.directory / "stage", mode="automatic")
         run(stack.enter_context(closing(stage)), options.rounds, done)
 
 

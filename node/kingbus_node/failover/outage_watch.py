@@ -135,9 +135,7 @@ class OutageWatch:
         # Look again: the source may have come back between this node's attempt and theirs.
         if reached and found is not Found.SOURCE and (found := self._look(source)) is not Found.SOURCE:
             self._hand_over(leader_term, source, max(reached, key=lambda voter: voter.priority))
-        given = [answer for _, answer in answers if answer is not None]
-        has_left = [_ANSWERS[found], *given].count(_HAS_LEFT) > len(voters) // 2
-        return Outage(source, 0.0, found, is_confirmed=bool(given) and not reached, has_left=has_left)
+        return _tally(source, found, [answer for _, answer in answers if answer is not None], len(voters))
 
     def _hand_over(self, leader_term: LeaderTerm, source: Address, voter: MemberStatus) -> None:
         if self._ingest.status().is_receiving or self._topology.metadata.promotion is not None:
@@ -212,6 +210,12 @@ class OutageWatch:
             if isinstance(error, Unanswered) and self._ingest.standby.is_answered():
                 return Found.SOURCE
             return _classify(error, has_timed_out=runtime.monotonic() - started >= _LOGIN_TIMEOUT)
+
+
+def _tally(source: Address, found: Found, answers: list[object], voters: int) -> Outage:
+    """Combine what the leader has found with the `answers` of other nodes. `voters` also counts those that are down."""
+    has_left = [_ANSWERS[found], *answers].count(_HAS_LEFT) > voters // 2
+    return Outage(source, 0.0, found, is_confirmed=bool(answers) and True not in answers, has_left=has_left)
 
 
 def _is_suspect(seen: Observation) -> bool:

@@ -108,7 +108,7 @@ def test_status_follows_former_source_from_detached_to_errant(begin):
     stage.wait_protected()
 
     stage.cut_off(second)
-    wait_status(node, "Kingbus will not fail over automatically: .*needs MySQL")
+    wait_status(node, "Kingbus will not fail over automatically: .*(a single node|no other node confirms)")
     promote_with_retry(stage, first)
     stage.heal()
     printed = wait_status(node, f"the former source {two} is not a replica. Run `kingbus source rejoin {two} --admin")

@@ -10,7 +10,8 @@ from contextlib import closing
 
 import pytest
 from support.failover.bad_disk import broken_disk, with_breakable_disk
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, ProxiedServer, execute_quietly
+from support.failover.healing import wait_rejoin
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, ProxiedServer, execute_quietly, has_waiting_commit
 from support.servers.repeating import repeating
 
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
@@ -54,7 +55,7 @@ def failover_reason(stage):
         (MARIADB, "full", "manual"),
         long(MYSQL, "full", "automatic"),
         long(MYSQL_8_0, "hung", "manual"),
-        long(MARIADB, "hung", "manual"),
+        long(MARIADB, "hung", "automatic"),
     ],
 )
 def test_source_with_a_bad_disk_is_replaced_and_its_waiting_commits_fail(begin, release, how, mode):
@@ -149,7 +150,40 @@ def test_silent_source_is_replaced(begin):
     assert ledger.lost_commits(other) == []
 
 
-@pytest.mark.parametrize(("release", "mode"), [(MYSQL, "automatic"), long(MARIADB, "manual")])
+def test_killed_mariadb_is_replaced_early_only_once_its_address_refuses_connections(begin):
+    stage = begin(MARIADB, mode="automatic", failover={"stalled_after": "1h"})
+    source, other = stage.servers
+
+    def has_outlasted_after():
+        seconds = (stage.cluster.wait_leader().status()["next_failover"] or {}).get("seconds")
+        return seconds is not None and 3000 < seconds < 3595
+
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
+        wait_commits(ledger)
+        source.kill()  # its proxy still accepts connections
+        wait_until(has_outlasted_after, 60, "the long countdown", interval=0.2, found=lambda: verdict(stage.cluster))
+        stage.proxy(source).close()
+        assert stage.wait_source(other_than=source, timeout=120) is other
+        wait_commits(ledger)
+    assert ledger.lost_commits(other) == []
+
+
+@pytest.mark.parametrize("release", [MARIADB, long("mariadb-11.8")])
+def test_mariadb_that_was_cut_off_is_replaced_and_returns_without_confirming_a_commit(begin, release):
+    stage = begin(release, mode="automatic", rejoin="rewind", failover={"stalled_after": "8s"})
+    source, other = stage.servers
+    with Ledger(stage.app_proxy.port, APPLICATION, pause=0.1) as ledger:
+        wait_commits(ledger)
+        stage.cut_off(source)
+        assert stage.wait_source(other_than=source, timeout=120) is other
+        assert has_waiting_commit(source)
+        stage.heal()
+        wait_rejoin(stage, source, "rewound")
+        wait_commits(ledger)
+    assert ledger.lost_commits(other) == []
+
+
+@pytest.mark.parametrize(("release", "mode"), [(MYSQL, "automatic"), (MARIADB, "automatic"), (MARIADB, "manual")])
 @pytest.mark.long
 def test_source_in_a_crash_loop_is_replaced_or_reported(begin, release, mode):
     stage = begin(release, mode=mode, options=DURABLE, failover={"after": "5m"})
@@ -213,10 +247,11 @@ def test_no_other_server_at_the_address_of_the_source_gets_its_route(begin, pool
 
 
 @pytest.mark.long
-def test_empty_server_at_the_address_of_the_source_causes_a_failover(begin, pool):
-    stage = begin(MYSQL, mode="automatic")
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+def test_empty_server_at_the_address_of_the_source_causes_a_failover(begin, pool, release):
+    stage = begin(release, mode="automatic", failover={"stalled_after": "1h"})
     source, other = stage.servers
-    stage.proxy(source).target_port = pool.server(MYSQL).port
+    stage.proxy(source).target_port = pool.server(release).port
     source.kill()
     assert stage.wait_source(other_than=source, timeout=120) is other
     assert "another" in failover_reason(stage)

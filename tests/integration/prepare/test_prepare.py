@@ -277,7 +277,6 @@ def test_refusals_change_nothing(mariadbs):
     Path("limited.cnf").write_text("[client]\nuser = limited\n")
     refusals = {
         "was already named": f"--candidate localhost:{source.port}",
-        "needs MySQL": f"--candidate 127.0.0.1:{candidate.port} --failover automatic",
         "needs a server to promote": "--failover manual",
         "both accounts": f"--candidate 127.0.0.1:{candidate.port} --admin-user kingbus",
         "has no failover": "--admin-user boss",

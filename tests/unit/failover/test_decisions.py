@@ -204,7 +204,6 @@ def test_replica_of_the_other_flavor_is_left_alone():
 @pytest.mark.parametrize(
     ("candidate", "situation", "obstacle"),
     [
-        (MARIADB, {"flavor": Flavor.MARIADB}, Obstacle.NEEDS_MYSQL),
         (replica_status(), {"has_other_voter": False}, Obstacle.SINGLE_NODE),
         (replica_status(), {"metadata": {}}, Obstacle.UNPROTECTED),
         (replica_status(gtids=ERRANT), {}, Obstacle.NO_CANDIDATE),

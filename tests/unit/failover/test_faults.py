@@ -9,16 +9,22 @@ from unit.failover.observations import (
     DB1,
     DB2,
     FENCED,
+    MARIADB,
     NO_SEMI_SYNC,
     PROTECTED,
     READING,
     RECONNECTING,
+    UPSTREAM,
     observation,
     replica_status,
     source_status,
 )
 
 from kingbus_node.api.source import WaitsFor
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.dbserver.facts.gtids import ServerGtids
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.failover.decisions import decide_source, protected_servers
 from kingbus_node.failover.faults import automatic_target, is_gone, probation_changes, source_fault
 from kingbus_node.failover.monitor import LastPoll
@@ -40,6 +46,21 @@ def lost(found, *, seconds=100, confirmed=True, reaches=False, **changes):
     outage = Outage(DB1, seconds, found, confirmed, reaches)
     return watched(
         LastPoll(source_status(), "lost", age=seconds), **{"reader": RECONNECTING, "outage": outage, **changes}
+    )
+
+
+def lost_mariadb(found, seconds, *, has_left=False, confirmed=True, error="lost", metadata=PROTECTED):
+    applied = ServerGtids(MariadbState.parse("0-1-5"))
+    source = source_status(dialect=MARIADB.dialect, identity=ServerIdentity(1), gtids=applied)
+    candidate = replace(MARIADB, gtids=applied, upstream=UPSTREAM)
+    return observation(
+        {DB1: LastPoll(source, error, age=seconds), DB2: candidate},
+        metadata=metadata,
+        flavor=Flavor.MARIADB,
+        log="0-1-5",
+        mode="automatic",
+        reader=RECONNECTING,
+        outage=Outage(DB1, seconds, found, confirmed, has_left=has_left),
     )
 
 
@@ -81,6 +102,7 @@ def test_route_is_withdrawn_only_from_a_source_that_nobody_finds(seen, is_withdr
         (lost(Found.UNKNOWN_LOGIN, seconds=99), lost(Found.UNKNOWN_LOGIN, reaches=True)),
         (lost(Found.SILENCE, seconds=299, reaches=True), lost(Found.SILENCE, seconds=300, reaches=True)),
         (lost(Found.REFUSAL, seconds=299), lost(Found.REFUSAL, seconds=300)),
+        (lost(Found.NO_ROUTE, seconds=99), lost(Found.NO_ROUTE)),
         (stuck(299), stuck(300)),
         (started(0, 1000, 1100), started(0, 1000, 1100, 1200)),
         (started(0, 1000, 1300, 1700), started(0, 1000, 1300, 1700, 1800)),
@@ -88,6 +110,36 @@ def test_route_is_withdrawn_only_from_a_source_that_nobody_finds(seen, is_withdr
 )
 def test_each_fault_has_its_delay(before, due):
     assert (automatic_target(before), automatic_target(due)) == (None, DB2)
+
+
+@pytest.mark.parametrize(
+    ("found", "has_left", "wait", "condition"),
+    [
+        (Found.NO_SERVER, True, 100, "a node reaches the source"),
+        (Found.NO_SERVER, False, 300, "a node reaches the source"),
+        (Found.NO_ROUTE, False, 300, "a node reaches the source"),
+        (Found.SILENCE, False, 300, "a node reaches the source"),
+        (Found.OTHER_SERVER, True, 100, "the source returns to its address"),
+        (Found.UNKNOWN_LOGIN, False, 300, "the source returns to its address"),
+    ],
+)
+def test_mariadb_gets_the_short_wait_only_if_a_majority_sees_that_it_has_left(found, has_left, wait, condition):
+    before, due = (lost_mariadb(found, seconds, has_left=has_left) for seconds in (wait - 1, wait))
+    assert (automatic_target(before), automatic_target(due)) == (None, DB2)
+    assert next_failover(before, None).text == f"Kingbus will fail over automatically in 1 s, unless {condition}"
+
+
+@pytest.mark.parametrize(
+    ("lack", "why"), [({"confirmed": False}, "no other node"), ({"metadata": {}}, "not protected")]
+)
+def test_mariadb_has_the_safeguards_of_mysql(lack, why):
+    with pytest.raises(CommandRejected, match=why):
+        automatic_target(lost_mariadb(Found.SILENCE, 300, **lack))
+
+
+def test_status_names_both_waits_for_a_mariadb_that_still_answers_polls():
+    text = next_failover(lost_mariadb(Found.SOURCE, 0, error=None), None).text
+    assert text.endswith("answers no poll for 300 s, or refuses connections for 100 s")
 
 
 @pytest.mark.parametrize(("reader", "is_routed"), [(READING, True), (RECONNECTING, False)])

@@ -70,6 +70,7 @@ case $version in
     ;;
 *MariaDB*)
     variable=init_slave
+    soft=SOFT
     own="CAST(@@GLOBAL.init_connect AS BINARY)"
     signal="'SIGNAL SQLSTATE ''08004'' SET MESSAGE_TEXT = ''closed: Kingbus opens this server when it is the source'''"
     is_fenced="LEFT($own, 6) = 'SIGNAL'"
@@ -77,6 +78,7 @@ case $version in
     ;;
 *)
     variable=init_replica
+    soft=
     is_fenced=@@GLOBAL.offline_mode
     fence="offline_mode = 1"
     ;;
@@ -106,16 +108,35 @@ fi
 
 sql "SET GLOBAL $fence;" "$@" || fail "the server is not fenced. Log in as an administrator"
 
-# The session that waits for an acknowledgement is killed last: MariaDB then reports success to the commits behind it.
-clients="SELECT CONCAT('KILL ', id, ';') FROM information_schema.PROCESSLIST
-    WHERE id <> CONNECTION_ID() AND user NOT IN ('system user', 'event_scheduler')
-    AND command NOT IN ('Daemon', 'Killed') AND command NOT LIKE 'Binlog Dump%'"
+# When MariaDB kills the session that waits for an acknowledgement, it reports success to the commits behind it. So one
+# that is stuck is killed last. If there is none, any session may become it, and KILL SOFT lets its commit wait.
+sessions="FROM information_schema.PROCESSLIST WHERE id <> CONNECTION_ID()"
+clients="$sessions AND user NOT IN ('system user', 'event_scheduler')
+    AND command <> 'Daemon' AND command NOT LIKE 'Binlog Dump%'"  # also 'Killed': KILL QUERY leaves a client connected
+waits="state LIKE '%semi-sync ACK%'"
 all="LIMIT 1000000;"  # whatever sql_select_limit is
+stuck=$(sql "SELECT id $sessions AND $waits LIMIT 1;" "$@")
+[ -z "$stuck" ] || { pause; stuck=$(sql "SELECT id $sessions AND $waits AND id = $stuck $all" "$@"); }
+kill="KILL $soft"
+[ -z "$stuck" ] || kill=KILL
+skipped=${stuck:-0}
 for _ in 1 2 3 4 5; do  # a client that was logging in shows up in a later round
-    others=$(sql "$clients AND IFNULL(state, '') NOT LIKE '%semi-sync ACK%' $all" "$@") || break
-    kills=${others:-$(sql "$clients AND state LIKE '%semi-sync ACK%' $all" "$@")}
+    others=$(sql "SELECT id $clients AND id NOT IN ($skipped) $all" "$@") || break
+    kills=
+    for id in ${others:-$stuck}; do
+        kills="$kills$kill $id;
+"
+        skipped="$skipped, $id"
+    done
     [ -z "$kills" ] || sql "$kills" "$@" --force 2>/dev/null || break  # a session may have ended already
     is_killed=yes
     [ -n "$others" ] || break
 done
+
+# A commit that still waits after KILL SOFT would block the shutdown. It may end once no client is left to see that.
+orphan="SELECT id $sessions AND $waits AND command = 'Killed'
+    AND NOT EXISTS (SELECT 1 $clients AND command <> 'Killed') $all"
+if [ -n "${is_killed:+$soft}" ] && [ -n "$(sql "$orphan" "$@")" ] && sleep 2 && [ -n "$(sql "$orphan" "$@")" ]; then
+    sql "SET GLOBAL rpl_semi_sync_master_enabled = OFF;" "$@"
+fi
 [ -n "${is_killed:-}" ] || fail "the server refuses new clients, but the old ones may still be connected"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import ClassVar, Final
 
 from kingbus_node.binlog.executed import ExecutedSet
@@ -20,7 +20,7 @@ from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_drained
 from kingbus_node.dbserver.facts.grants import read_grants
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
-from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
+from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
@@ -48,9 +48,7 @@ _ER_STARTUP: Final = 1408
 _ER_WRONG_VALUE_FOR_VAR: Final = 1231
 _LATE: Final = "the change was not made in time, and another node may be the leader by now"
 
-_ACK_WAIT_STATE: Final = "semi-sync ACK"
-"""Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
-_KILL_ROUNDS: Final = 20
+KILL_ROUNDS: Final = 20  # a client that was logging in shows up in a later round
 _KILLED_WAIT: Final = 1.0  # seconds
 _KILLED_POLL_INTERVAL: Final = 0.005
 
@@ -199,13 +197,7 @@ class ManagedServer(ABC):
     def fence(self, deadline: float | None = None) -> None:
         """Admit only administrators, and kill all clients, so that no client sees a waiting commit succeed."""
         self._set(deadline, self._fenced)
-        for _ in range(_KILL_ROUNDS):  # a client that was logging in shows up in a later round
-            others = [s for s in read_clients(self._server, self.cluster) if _ACK_WAIT_STATE not in s.state]
-            if not others:
-                break
-            self._kill(others, deadline)
-        # Kill the semi-sync waiter last: MariaDB then reports success to all commits queued behind it.
-        self._kill(read_clients(self._server, self.cluster), deadline)
+        self._kill_clients(deadline)
 
     def await_killed(self) -> None:
         """Give the statements that `fence` has killed a moment to end. One that had begun to commit still does so."""
@@ -228,10 +220,13 @@ class ManagedServer(ABC):
         """Return whether a client that has not been killed is running a statement, which may be a commit."""
         return any(s.command != "Sleep" for s in read_clients(self._server, self.cluster))
 
-    def _kill(self, sessions: Sequence[ServerSession], deadline: float | None) -> None:
-        for session in sessions:
-            with contextlib.suppress(QueryError, Refused):  # it has already ended, or has more privileges than ours
-                self.execute(deadline, f"KILL {session.id}")
+    def _kill_clients(self, deadline: float | None) -> None:
+        for _ in range(KILL_ROUNDS):
+            if not (clients := read_clients(self._server, self.cluster)):
+                return
+            for session in clients:
+                with contextlib.suppress(QueryError, Refused):  # it has already ended, or has more privileges than ours
+                    self.execute(deadline, f"KILL {session.id}")
 
     def unfence(self, deadline: float | None = None) -> None:
         """Unfence the server unless it is drained, leaving read_only as it is."""

@@ -42,11 +42,15 @@ def read_clients(server: Queries, cluster: ClusterIdentity) -> list[ServerSessio
 
 
 def is_client(session: ServerSession, cluster: ClusterIdentity) -> bool:
+    return is_or_was_client(session, cluster) and session.command != "Killed"
+
+
+def is_or_was_client(session: ServerSession, cluster: ClusterIdentity) -> bool:
     return (
         session.id != cluster.connection_id
         and session.user not in cluster.accounts | _SYSTEM_USERS
         and not session.reads_binlog
-        and session.command not in ("Daemon", "Killed")
+        and session.command != "Daemon"
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -12,14 +12,24 @@ from kingbus_node.dbserver import init_connect
 from kingbus_node.dbserver.dialect import Options, quote
 from kingbus_node.dbserver.facts.channels import read_channels, supported_options
 from kingbus_node.dbserver.facts.gtids import read_gtids
-from kingbus_node.dbserver.facts.sessions import ServerSession
+from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
-from kingbus_node.dbserver.managed.base import ManagedServer
+from kingbus_node.dbserver.managed.base import KILL_ROUNDS, ManagedServer
+from kingbus_node.dbserver.managed.cluster_sessions import is_or_was_client
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.waiting import polling
 
 _IGNORED_KILL_ERRORS: Final = "1094, 1095"
 """ER_NO_SUCH_THREAD, ER_KILL_DENIED_ERROR: the session has already ended, or has more privileges than ours."""
+_ACK_WAIT_STATE: Final = "semi-sync ACK"
+"""Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
+_STUCK_AFTER: Final = 0.1  # seconds; it counts against the fence's deadline
+_STUCK_POLL_INTERVAL: Final = 0.01
+
+
+def _waiters(sessions: Sequence[ServerSession]) -> set[int]:
+    return {session.id for session in sessions if _ACK_WAIT_STATE in session.state}
 
 
 class MariadbServer(ManagedServer):
@@ -28,9 +38,39 @@ class MariadbServer(ManagedServer):
     _fenced = MappingProxyType({"init_connect": init_connect.FENCED_SQL})
     _unfenced = MappingProxyType({"init_connect": init_connect.UNFENCED_SQL})
 
-    def _kill(self, sessions: Sequence[ServerSession], deadline: float | None) -> None:
+    def _kill_clients(self, deadline: float | None) -> None:
+        """Kill the clients so that none is told of an unacknowledged commit, wherever this is interrupted.
+
+        One session waits for the acknowledgement of a whole commit group, and later groups queue behind it. After KILL,
+        a session no longer waits, and the others in its group are told that they committed. So KILL is safe only behind
+        a waiter that is stuck, and for that waiter once it is the last client.
+
+        Without such a waiter, any session may become one before its kill arrives. KILL SOFT closes the connection and
+        lets the commit wait. It is used only then, because not even a shutdown ends that wait.
+        """
+        stuck, killed = self._stuck_waiters(), set[int]()
+        for _ in range(KILL_ROUNDS):  # if administrators keep logging in, the waiter stays
+            sessions = read_sessions(self._server)
+            stuck &= _waiters(sessions)
+            # A session is also listed as killed after KILL QUERY, which leaves it connected.
+            clients = {one.id for one in sessions if is_or_was_client(one, self.cluster)} - killed
+            if not (others := clients - stuck):
+                self._kill("KILL", clients, deadline)
+                return
+            self._kill("KILL" if stuck else "KILL SOFT", others, deadline)
+            killed |= others
+
+    def _stuck_waiters(self) -> set[int]:
+        stuck = _waiters(read_sessions(self._server))
+        for _ in polling(_STUCK_AFTER, _STUCK_POLL_INTERVAL):
+            if not stuck:
+                break
+            stuck &= _waiters(read_sessions(self._server))
+        return stuck
+
+    def _kill(self, verb: str, ids: Collection[int], deadline: float | None) -> None:
         # One batch: a thousand round trips would be slow.
-        kills = " ".join(f"KILL {session.id};" for session in sessions)
+        kills = " ".join(f"{verb} {number};" for number in sorted(ids))
         if kills:
             self.execute(
                 deadline, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_IGNORED_KILL_ERRORS} BEGIN END; {kills} END"
