@@ -116,11 +116,17 @@ class Database:
         """Kill the server. systemd starts it again."""
         self.host.run(f"systemctl kill --kill-whom=main --signal=KILL {self.unit}")
 
-    def lose_data(self) -> None:
-        """Kill the server, and start an empty one with a new UUID and new keys in its place."""
+    def kill(self) -> None:
+        """Kill the server and keep it down. On Debian, a connection to MariaDB's socket unit would start it again."""
+        sockets = "mariadb.socket" if self.flavor is Flavor.MARIADB else ""
         self.host.run(f"""
             systemctl kill --kill-whom=main --signal=KILL {self.unit}
-            systemctl stop {self.unit}
+            systemctl stop {sockets} {self.unit}""")
+
+    def lose_data(self) -> None:
+        """Kill the server, and start an empty one with a new UUID and new keys in its place."""
+        self.kill()
+        self.host.run(f"""
             find {DATA} -mindepth 1 -delete
             cp -aT {_EMPTY_DATA} {DATA}
             systemctl start {self.unit}""")

@@ -87,8 +87,7 @@ def _nodes_are_cut_from_source(this: Round) -> None:
 def _source_stays_down(this: Round) -> None:
     """The server is killed and not restarted, so its host refuses connections."""
     source = this.source
-    source.crash()
-    source.host.run(f"systemctl stop {source.unit}")
+    source.kill()
     this.wait_failover()
     source.host.run(f"systemctl start {source.unit}")
 
