@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import pymysql
 from support.killed_commands import Commands
 from support.servers.adding_replicas import supervised
 from support.servers.fixtures import Pool
@@ -21,6 +22,7 @@ from support.servers.s3_proxy import Fault, S3Proxy
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.waiting import wait_until
 
 CLONE_RELEASES = ("mysql-8.0", "mysql-8.4", "mysql-9.7")
 _ATTEMPTS = 3
@@ -39,6 +41,13 @@ _DDL = (
     ("TRUNCATE {0}", f"INSERT INTO {{0}} {_ROWS}"),
     ("CREATE TABLE b LIKE {0}", "INSERT INTO b SELECT * FROM {0}", "RENAME TABLE {0} TO a, b TO {0}", "DROP TABLE a"),
 )
+
+
+def _has_settled(server: Server) -> bool:
+    try:
+        return not server.sql("SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'CLONE %'")
+    except pymysql.OperationalError:
+        return False
 
 
 class Clones:
@@ -85,7 +94,8 @@ class Clones:
         if self.commands.exit_code:
             assert "--- SIG" in self.commands.transcript, self.commands.transcript
             last = Commands(self.dba, self._rng, kills=(0,))
-            with supervised(server.start()):
+            with supervised(server):
+                wait_until(lambda: _has_settled(server), 120, "the server to finish the clone and its restart")
                 last.run(arguments)
             self.commands.transcript += last.transcript
 

@@ -242,6 +242,10 @@ class CloneCopies(Copies):
             install_named_zone(server)
         self._node = pool.node(self._source, {"archive": clones.archive})
 
+    def summary(self) -> str:
+        killed, refusals = dict(self._clones.commands.kills), self._clones.refusals
+        return "".join([f"killed: {killed}; {len(refusals)} clones were refused", *refusals])
+
     def _check_restore(self, schema: RandomSchema, expected: Contents) -> None:
         wait_gtids_archived(self._source, self._node)
         self._drop_other_engines(schema, expected)
@@ -310,6 +314,8 @@ def _run_seeds(args: argparse.Namespace, release: str, method: str, log: Report)
                 failure = copies.shrink(seed, error) if args.shrink else error
                 log("\n".join([f"{release}, {method}, seed {seed} FAILED: {failure}", *failure.__notes__]))
                 failures += 1
+        if isinstance(copies, CloneCopies):
+            log(copies.summary())
     return failures
 
 
