@@ -22,6 +22,7 @@ from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.jobs.cluster_files.spec_rollout import SpecRollout
 from kingbus_node.serve.users import plaintext_password
 from kingbus_operator.api.types import Cluster
@@ -76,7 +77,9 @@ def open_cluster(directory: Path, *, dry_run: bool = False):
     kubectl = [str(directory / "bin/kubectl"), f"--kubeconfig={directory}/kubeconfig"]
     serving, status = SimpleNamespace(source_server_id=10, server_id=11), SimpleNamespace(config=True)
     client = SimpleNamespace(serving=lambda: serving, status=lambda **_: status)
-    return SpecRollout(kubectl, "orders", lambda: None).open(directory / "cluster", client, Observer(dry_run=dry_run))
+    return SpecRollout(Kubectl(kubectl), "orders", lambda: None).open(
+        directory / "cluster", client, Observer(dry_run=dry_run)
+    )
 
 
 def add_user_and_change_password(shell: KubeShell, directory: Path) -> None:

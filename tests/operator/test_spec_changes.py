@@ -23,6 +23,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.changes.passwords.inventory import find_secrets, select_secrets
 from kingbus_node.jobs.changes.passwords.progress import ChangePhase, RotationProgress, SecretChange
 from kingbus_node.jobs.changes.users.entries import ClusterUsers, UserOptions
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.jobs.cluster_files.spec_rollout import SpecRollout
 
 CLIENT = SimpleNamespace(
@@ -53,7 +54,9 @@ class Orders:
 
     def open(self):
         kubectl = [str(self._directory / "bin/kubectl"), f"--kubeconfig={self._directory}/kubeconfig"]
-        return SpecRollout(kubectl, "orders", lambda: None).open(self._directory / "cluster", CLIENT, Observer())
+        return SpecRollout(Kubectl(kubectl), "orders", lambda: None).open(
+            self._directory / "cluster", CLIENT, Observer()
+        )
 
     def state(self) -> dict:
         """Return the spec under `orders`, and the values of each Secret."""

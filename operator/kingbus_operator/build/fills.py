@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from kingbus_node.util.job_pod import client_container
 from kingbus_operator.api.types import AccountRef, AutoFill, Json
 from kingbus_operator.build.accounts import account_volume, node_accounts, public_key_projection, source_tls_volumes
 from kingbus_operator.build.common import CONFIG_DIR, Inputs, secret_volume
 from kingbus_operator.build.configmap import FILE
-from kingbus_operator.build.job_pods import admin_options, admin_volumes, client_container, job_pod
+from kingbus_operator.build.job_pods import admin_options, admin_volumes, job_pod
 from kingbus_operator.build.statefulset import archive_volumes, config_volume
 
 

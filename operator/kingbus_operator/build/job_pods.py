@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
-from kingbus_node.util.client_programs import COPY_CLIENT, COPY_TOOLS
+from kingbus_node.util.client_programs import COPY_TOOLS
+from kingbus_node.util.job_pod import inherited_settings, job_pod_spec
 from kingbus_operator.api.types import AccountRef, Json
 from kingbus_operator.build.accounts import username_annotations
 from kingbus_operator.build.common import ADMIN_PORT, CONFIG_DIR, Inputs, labels, secret_volume
 from kingbus_operator.build.statefulset import CONTAINER, container_security, image_of, merge_additions, pod_security
-
-_REQUESTS: Final[Json] = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-_TOOLS: Final[Json] = {"name": "tools", "mountPath": "/tools"}
-_NODES_ONLY: Final = ("containers", "initContainers", "affinity", "topologySpreadConstraints", "readinessGates")
-"""The fields of ``podTemplate.spec`` that a job does not take. A sidecar would keep it from ending."""
 
 
 def job_labels(inputs: Inputs, component: str) -> dict[str, str]:
@@ -40,12 +35,6 @@ def dump_tools_container(image: str) -> Json:
     return {"name": "tools", "image": image, "command": ["sh", "-ec", COPY_TOOLS]}
 
 
-def client_container(image: str) -> Json:
-    """Build the init container that copies a server's client to /tools/bin."""
-    command = ["sh", "-ec", COPY_CLIENT]
-    return {"name": "tools", "image": image, "command": command, "terminationMessagePolicy": "FallbackToLogsOnError"}
-
-
 def job_pod(
     inputs: Inputs,
     component: str,
@@ -60,32 +49,26 @@ def job_pod(
     configuration directory, and `accounts` are those among them, by volume. `tools` is an init container.
     """
     spec = inputs.cluster.spec
-    resources = _REQUESTS if resources is None else resources
-    common: Json = {"securityContext": container_security(inputs), **({"resources": resources} if resources else {})}
-    init_containers = [] if tools is None else [tools | common | {"volumeMounts": [_TOOLS]}]
     mounts = [{"name": file["name"], "mountPath": f"{CONFIG_DIR}/{file['name']}", "readOnly": True} for file in files]
     main: Json = {
         "name": CONTAINER,
         "image": image_of(inputs),
-        "volumeMounts": [_TOOLS, {"name": "tmp", "mountPath": "/tmp"}, *mounts],
+        "volumeMounts": mounts,
+        "securityContext": container_security(inputs),
         **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
     }
     optional: Json = {
-        "initContainers": init_containers,
         "imagePullSecrets": [{"name": secret.name} for secret in spec.image_pull_secrets],
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
     }
-    pod: Json = {
-        "restartPolicy": "Never",
+    nodes: Json = {
         "serviceAccountName": inputs.cluster.name,  # for its cloud role
-        "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "securityContext": pod_security(inputs),
-        "containers": [main | container | common],
-        "volumes": [{"name": "tools", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}, *files],
         **{key: value for key, value in optional.items() if value},
     }
+    pod = job_pod_spec(nodes, main | container, volumes=files, tools=tools, resources=resources)
     metadata: Json = {"labels": {**(spec.pod_labels or {}), **job_labels(inputs, component)}}
     if annotations := (spec.pod_annotations or {}) | username_annotations(accounts):
         metadata["annotations"] = annotations
@@ -104,5 +87,4 @@ def _additions(inputs: Inputs) -> Json:
     volumes = {volume.get("name") for volume in pod.get("volumes", [])}
     if isinstance(mounts := node.get("volumeMounts"), list):  # a job has none of the node's own volumes
         container["volumeMounts"] = [mount for mount in mounts if mount.get("name") in volumes]
-    kept = {key: value for key, value in pod.items() if key not in _NODES_ONLY}
-    return {**template, "spec": {**kept, "containers": [{"name": CONTAINER, **container}]}}
+    return {**template, "spec": {**inherited_settings(pod), "containers": [{"name": CONTAINER, **container}]}}

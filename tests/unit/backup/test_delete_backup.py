@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from unit.backup.test_backups import FILES, Archive, flip_byte
@@ -11,6 +14,8 @@ from unit.backup.test_backups import FILES, Archive, flip_byte
 from kingbus_node.archive.backups import BackupKind
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import job
+from kingbus_node.cli.kubectl.arguments import REPORT, parse
+from kingbus_node.cli.kubectl.commands import find_row
 
 
 @pytest.fixture
@@ -87,3 +92,17 @@ def test_backup_that_became_the_last_during_the_question_stays(archive, monkeypa
     monkeypatch.setattr(job, "ask", lambda _: archive.store.delete(second) or True)
     assert "no other backup is usable" in archive.run("backup", "delete", first).stderr
     assert archive.store.ids() == [first]
+
+
+def test_job_of_the_plugin_deletes_after_the_answer(archive, tmp_path):
+    first, second = map(archive.add, (1, 3))
+    words = parse(["backup", "delete", first]).for_pod().with_values(config=archive.config).words()
+    assert find_row(words).job
+    command = [sys.executable, "-m", "kingbus_node.cli.kubectl.in_pod", "--", *words]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE) as process:
+        question = next(json.loads(line[1:]) for line in process.stderr if line.startswith(REPORT))
+        before = archive.store.ids()
+        (answer := tmp_path / "yes").write_text("yes")
+        answer.rename(Path(question["answer"]))
+        process.communicate(timeout=60)
+    assert (process.returncode, before, archive.store.ids()) == (0, [first, second], [second])

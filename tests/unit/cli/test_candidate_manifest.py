@@ -16,6 +16,7 @@ from unit.operator.builders import built, inputs
 from kingbus_node.cli.kubectl.candidate_manifest import print_candidate_manifest
 from kingbus_node.cli.kubectl.cluster import find_cluster
 from kingbus_node.cli.kubectl.long_jobs import LongJobs
+from kingbus_node.jobs.cluster_files import kubectl as wrapper
 
 DB1, DB2, DB3 = ({"host": f"db{number}", "port": 3306} for number in (1, 2, 3))
 
@@ -40,7 +41,7 @@ def kubectl(tmp_path):
 def printed(kubectl, orders, capsys):
     def add(*words):
         kubectl.set_clusters(orders)
-        found = find_cluster(program := [str(kubectl.directory / "kubectl")], None)
+        found = find_cluster(program := wrapper.Kubectl([str(kubectl.directory / "kubectl")]), None)
         print_candidate_manifest(found, LongJobs(program, found, None, "mysql:8.4"), ["candidates", "add", *words])
         return capsys.readouterr().out
 

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any, NamedTuple, NoReturn
 
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 
@@ -25,8 +26,9 @@ class Cluster(NamedTuple):
     resource: dict[str, Any]
 
 
-def find_cluster(kubectl: Sequence[str], name: str | None) -> Cluster:
-    result = subprocess.run([*kubectl, "get", "binlogclusters", "-o", "json"], stdout=subprocess.PIPE, check=False)
+def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
+    # As the plugin's first request, it shares the terminal, where a credential plugin may ask the user to log in.
+    result = subprocess.run(kubectl.command("get", "binlogclusters", "-o", "json"), stdout=subprocess.PIPE, check=False)
     if result.returncode:
         sys.exit(result.returncode)  # kubectl has printed the error
     clusters = {item["metadata"]["name"]: item for item in json.loads(result.stdout)["items"]}

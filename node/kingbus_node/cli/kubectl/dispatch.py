@@ -6,7 +6,6 @@ import argparse
 import os
 import shutil
 import signal
-import subprocess
 import sys
 from collections.abc import Sequence
 from typing import Final, NoReturn
@@ -25,7 +24,9 @@ from kingbus_node.cli.kubectl.local import run_kingbus, run_on_pod, server_route
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, run_in_pod
 from kingbus_node.cli.kubectl.switch import switch_source
 from kingbus_node.cli.kubectl.undo import run_undo
+from kingbus_node.cli.output import printable
 from kingbus_node.cli.typed import TYPED
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 
 _FORWARDED: Final = ("namespace", "context", "kubeconfig", "as")
 
@@ -39,6 +40,8 @@ def main() -> NoReturn:
     except click.ClickException as error:
         error.show()
         sys.exit(error.exit_code)
+    except KubectlError as error:
+        fail(printable(str(error)))
     except KeyboardInterrupt:
         sys.exit(130)
 
@@ -84,7 +87,7 @@ def _run(arguments: Sequence[str]) -> int:
     if shutil.which("kubectl") is None:
         fail("expected kubectl in PATH: install it, since the plugin uses it to reach the pods")
     forwarded = {name: value for name, value in vars(options).items() if value and name in _FORWARDED}
-    kubectl = ["kubectl", *(f"--{name}={value}" for name, value in forwarded.items())]
+    kubectl = Kubectl(["kubectl", *(f"--{name}={value}" for name, value in forwarded.items())])
     needs = find_row(words)
     if options.manifest and needs and needs.undoes:
         fail("an undo has no --manifest: its Job needs the plugin, which asks its question and saves its conflicts")
@@ -95,8 +98,7 @@ def _run(arguments: Sequence[str]) -> int:
         name = options.cluster or fail("expected -c NAME, the name of the BinlogCluster to write")
         words.append(f"--kubernetes={name}")
         # A running cluster knows the replicas that must turn GTIDs on with the source.
-        ask = [*kubectl, "get", "binlogcluster", name, "--output=jsonpath={.status.leader}"]
-        leader = subprocess.run(ask, capture_output=True, text=True, check=False).stdout
+        leader = kubectl.try_run("get", "binlogcluster", name, "--output=jsonpath={.status.leader}")
         with server_routes(kubectl):
             return run_on_pod(kubectl, leader, words, "") if leader else run_kingbus(words)
     if needs and (code := _run_row(kubectl, options, needs, words)) is not None:
@@ -119,7 +121,7 @@ def _run(arguments: Sequence[str]) -> int:
         else:
             pods = [cluster.any_pod]
     if words[0] == "logs":
-        os.execvp("kubectl", [*kubectl, "logs", *pods, "--container=kingbus", *words[1:]])
+        os.execvp("kubectl", kubectl.command("logs", *pods, "--container=kingbus", *words[1:]))
     for pod in pods:
         if len(pods) > 1:
             print_error(f"{pod}:")
@@ -128,7 +130,7 @@ def _run(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _run_row(kubectl: Sequence[str], options: argparse.Namespace, needs: Needs, words: list[str]) -> int | None:
+def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words: list[str]) -> int | None:
     """Run a command of the table, and return its exit code, or None if it is left to run like any other."""
     given = {word.partition("=")[0] for word in words}
     if needs.archive and (options.local or "--config" in given) and not options.manifest:

@@ -15,12 +15,13 @@ from kingbus_node.cli.kubectl.cluster import Cluster
 from kingbus_node.cli.kubectl.commands import Needs
 from kingbus_node.cli.kubectl.job_runner import CannotStartError, Ending, check_permissions
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, require_portable, say_local
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.signals import interruptible
 
 _NEEDS: Final = Needs(job=True, client=True)
 
 
-def delegate_fill(kubectl: Sequence[str], cluster: Cluster, jobs: LongJobs, words: Sequence[str]) -> None:
+def delegate_fill(kubectl: Kubectl, cluster: Cluster, jobs: LongJobs, words: Sequence[str]) -> None:
     """Give the command a `JobContext.delegate`, or say why its fill would run on this machine."""
     command = parse(words)
     try:
@@ -69,6 +70,8 @@ class _Fill:
             say_local(error)
             self._is_local = True
             return False
+        except KubectlError as error:  # the command must not take it for a reason to choose another copy
+            raise click.ClickException(str(error)) from error
         except KeyboardInterrupt:
             raise OperationError("interrupted", Reason.INTERRUPTED) from None
         if ending.code:

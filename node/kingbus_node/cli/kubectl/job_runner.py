@@ -21,6 +21,7 @@ from kingbus_node.cli.kubectl.arguments import OUTPUT, REPORT
 from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json
 from kingbus_node.cli.output import printable
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.waiting import wait_until
 
@@ -47,23 +48,10 @@ class CannotStartError(Exception):
     """The command cannot run as a Job, and has done nothing. The message is a clause that can follow "because"."""
 
 
-class KubectlError(click.ClickException):
-    """A failure of kubectl."""
-
-
-def call(kubectl: Sequence[str], *arguments: str, body: Json | None = None) -> Json:
-    """Run kubectl, and return the object that it prints, or {}. Raises KubectlError."""
-    command = [*kubectl, *arguments, "--output=json"]
-    done = subprocess.run(command, input=json.dumps(body), capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise KubectlError(printable(done.stderr.strip()))
-    return dict(json.loads(done.stdout or "{}"))
-
-
-def check_permissions(kubectl: Sequence[str], *, has_login: bool) -> None:
+def check_permissions(kubectl: Kubectl, *, has_login: bool) -> None:
     """Raise CannotStartError unless the user may start, follow and delete a Job."""
     for action in (*_PERMISSIONS, *(["create secrets"] if has_login else [])):
-        if subprocess.run([*kubectl, "auth", "can-i", *action.split()], capture_output=True, check=False).returncode:
+        if kubectl.try_run("auth", "can-i", *action.split()) is None:
             raise CannotStartError(f"you may not {action.replace(' --subresource=', '/')}")
 
 
@@ -80,9 +68,9 @@ class Ending:
 
 
 class JobRunner:
-    """The Job of one name. Methods raise click.ClickException."""
+    """The Job of one name. Methods raise click.ClickException and KubectlError."""
 
-    def __init__(self, kubectl: Sequence[str], name: str, save_dir: Path = Path(), *, says_yes: bool = False) -> None:
+    def __init__(self, kubectl: Kubectl, name: str, save_dir: Path = Path(), *, says_yes: bool = False) -> None:
         """`save_dir` gets the files that the Job saves. With `says_yes`, the user is not asked its question."""
         self._kubectl, self.name, self._save_dir, self._says_yes = kubectl, name, save_dir, says_yes
         self._copies: dict[str, Path] = {}  # by the path in the pod
@@ -91,7 +79,7 @@ class JobRunner:
 
     def find(self, image: str, key: Sequence[str]) -> bool:
         """Return whether an earlier run has started the Job, which must have this image and the arguments `key`."""
-        self._job = call(self._kubectl, "get", "job", self.name, "--ignore-not-found")
+        self._job = self._kubectl.get("job", self.name, "--ignore-not-found")
         if not self._job:
             return False
         first = self._job["spec"]["template"]["spec"]["containers"][0]
@@ -113,11 +101,11 @@ class JobRunner:
         """Create the Job, and then a Secret that it owns. Raises CannotStartError."""
         limits = {"suspend": True, "ttlSecondsAfterFinished": _KEPT_SECONDS, "activeDeadlineSeconds": _DEADLINE}
         try:
-            self._job = call(self._kubectl, "create", "--filename=-", body=job | {"spec": job["spec"] | limits})
+            self._job = self._kubectl.document("create", "--filename=-", body=job | {"spec": job["spec"] | limits})
         except KubectlError as error:
-            if call(self._kubectl, "get", "job", self.name, "--ignore-not-found"):
+            if self._kubectl.get("job", self.name, "--ignore-not-found"):
                 raise  # another run is ahead, so this one must not do the work in some other way
-            raise CannotStartError(f"the Job was refused: {error.message}") from error
+            raise CannotStartError(f"the Job was refused: {printable(str(error))}") from error
         uid = self._job["metadata"]["uid"]
         owner = {"apiVersion": "batch/v1", "kind": "Job", "name": self.name, "uid": uid}
         metadata = {"name": secret, "labels": job["metadata"]["labels"], "ownerReferences": [owner]}
@@ -125,12 +113,12 @@ class JobRunner:
         try:
             if files:
                 body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "immutable": True, "data": data}
-                call(self._kubectl, "create", "--filename=-", body=body)
+                self._kubectl.document("create", "--filename=-", body=body)
             patch = json.dumps({"metadata": {"uid": uid}, "spec": {"suspend": False}})
-            call(self._kubectl, "patch", "job", self.name, "--type=merge", f"--patch={patch}")
+            self._kubectl.document("patch", "job", self.name, "--type=merge", f"--patch={patch}")
         except KubectlError as error:
             self.delete()
-            raise CannotStartError(f"the Job or its Secret was refused: {error.message}") from error
+            raise CannotStartError(f"the Job or its Secret was refused: {printable(str(error))}") from error
 
     def announce(self, verb: str) -> None:
         if ended := self._final_condition():
@@ -172,24 +160,22 @@ class JobRunner:
     def delete(self) -> None:
         """Delete the Job, and wait until Kubernetes has deleted its pod and its Secret."""
         job, self._job = ("job", self.name, "--ignore-not-found"), {}
-        command = [*self._kubectl, "delete", *job, "--cascade=foreground", "--wait=false"]  # waiting would need `watch`
         try:
-            if (done := subprocess.run(command, capture_output=True, text=True, check=False)).returncode:
-                raise KubectlError(printable(done.stderr.strip()))
-            if not wait_until(lambda: not call(self._kubectl, "get", *job), _DELETE_TIMEOUT, _POLL_INTERVAL):
+            self._kubectl.run("delete", *job, "--cascade=foreground", "--wait=false")  # waiting would need `watch`
+            if not wait_until(lambda: not self._kubectl.get(*job), _DELETE_TIMEOUT, _POLL_INTERVAL):
                 raise KubectlError("its pod is still there")
         except KubectlError as error:
-            print_error(f"Warning: the Job {self.name} is not deleted yet: {error.message}")
+            print_error(f"Warning: the Job {self.name} is not deleted yet: {printable(str(error))}")
 
     def _hint(self, verb: str) -> str:
-        return shlex.join([*self._kubectl, verb, f"job/{self.name}"])
+        return shlex.join(self._kubectl.command(verb, f"job/{self.name}"))
 
     def _final_condition(self) -> Json | None:
         conditions = self._job.get("status", {}).get("conditions", ())
         return next((one for one in conditions if one["type"] in ("Complete", "Failed")), None)
 
     def _pod(self) -> Json:
-        pods = call(self._kubectl, "get", "pods", f"--selector=controller-uid={self._job['metadata']['uid']}")["items"]
+        pods = self._kubectl.get("pods", f"--selector=controller-uid={self._job['metadata']['uid']}")["items"]
         return pods[0] if pods else {}
 
     def _await_start(self) -> Json:
@@ -211,7 +197,7 @@ class JobRunner:
             if time.monotonic() > deadline:
                 raise CannotStartError(f"the Job's pod has not started in {_START_TIMEOUT:.0f} s")
             time.sleep(_POLL_INTERVAL)
-            if not (job := call(self._kubectl, "get", "job", self.name, "--ignore-not-found")):
+            if not (job := self._kubectl.get("job", self.name, "--ignore-not-found")):
                 raise click.ClickException(f"the Job {self.name} was stopped. Run the same command again")
             self._job["status"] = job.get("status", {})
         return pod
@@ -219,12 +205,12 @@ class JobRunner:
     def _warnings(self, subject: Json) -> list[Json]:
         selector = f"--field-selector=type=Warning,involvedObject.uid={subject['metadata']['uid']}"
         with contextlib.suppress(KubectlError):  # not every user may read events
-            return list(call(self._kubectl, "get", "events", selector)["items"])
+            return list(self._kubectl.get("events", selector)["items"])
         return []
 
     def _print_log(self, pod: str, ending: Ending, output: Callable[[bytes], object], *, is_final: bool) -> bool:
         """Print the lines that are new, until the pod ends or the connection does. Return whether kubectl succeeded."""
-        command = [*self._kubectl, "logs", pod, f"--container={CONTAINER}", "--follow"]
+        command = self._kubectl.command("logs", pod, f"--container={CONTAINER}", "--follow")
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
             assert process.stdout is not None
             try:
@@ -261,7 +247,7 @@ class JobRunner:
         copy = self._copies.setdefault(file, _free_path((self._save_dir / Path(file).name).absolute()))
         try:
             with whole_file(copy) as out:
-                subprocess.run(self._shell(pod, 'cat "$0"', file), stdout=out, check=True)
+                subprocess.run(self._kubectl.command(*_shell(pod, 'cat "$0"', file)), stdout=out, check=True)
             fsync_directory(copy.parent)  # the Job is about to delete the original
         except (OSError, subprocess.CalledProcessError) as error:
             raise KubectlError(
@@ -276,13 +262,14 @@ class JobRunner:
         self._exec(pod, 'printf %s "$1" > "$0.new"; mv "$0.new" "$0"', reply, text)
 
     def _exec(self, pod: str, *script: str) -> str:
-        done = subprocess.run(self._shell(pod, *script), capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise KubectlError(f"cannot send the reply that the Job is waiting for: {printable(done.stderr.strip())}")
-        return done.stdout
+        try:
+            return self._kubectl.run(*_shell(pod, *script))
+        except KubectlError as error:
+            raise KubectlError(f"cannot send the reply that the Job is waiting for: {error}") from error
 
-    def _shell(self, pod: str, *script: str) -> list[str]:
-        return [*self._kubectl, "exec", pod, f"--container={CONTAINER}", "--", "sh", "-ec", *script]
+
+def _shell(pod: str, *script: str) -> list[str]:
+    return ["exec", pod, f"--container={CONTAINER}", "--", "sh", "-ec", *script]
 
 
 def _free_path(path: Path) -> Path:

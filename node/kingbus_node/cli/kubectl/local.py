@@ -17,6 +17,7 @@ from kingbus_node.cli import main as kingbus
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.kubectl.cluster import fail, print_error
 from kingbus_node.cli.kubectl.port_forward import AdminForward, ServerRoutes
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 
 _CREDENTIALS: Final = 'cat "$KINGBUS_ADMIN_TOKEN_FILE" "$KINGBUS_ADMIN_CA_FILE"'
 """A shell command that prints the admin token and the CA certificate in a pod."""
@@ -32,7 +33,7 @@ def run_kingbus(words: Sequence[str]) -> int:
 
 
 @contextlib.contextmanager
-def server_routes(kubectl: Sequence[str]) -> Iterator[None]:
+def server_routes(kubectl: Kubectl) -> Iterator[None]:
     """Let a command with the DBA's account reach the servers by the names that pods use."""
     try:
         with needs_node_extra():
@@ -44,12 +45,12 @@ def server_routes(kubectl: Sequence[str]) -> Iterator[None]:
         yield
 
 
-def run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: str, edited: str | None = None) -> int:
+def run_on_pod(kubectl: Kubectl, pod: str, words: Sequence[str], health: str, edited: str | None = None) -> int:
     """Run a command against a pod, and return its exit code. Print `health` if the pod is unreachable.
 
     `edited`: the BinlogCluster that the command changes in the place of a cluster's directory.
     """
-    credentials = [*kubectl, "exec", pod, "--container=kingbus", "--", "sh", "-c", _CREDENTIALS]
+    credentials = kubectl.command("exec", pod, "--container=kingbus", "--", "sh", "-c", _CREDENTIALS)
     with contextlib.closing(AdminForward(kubectl, pod)) as forward, tempfile.NamedTemporaryFile("w") as ca_file:
         if edited is not None:
             from kingbus_node.cli.job import LOCATION

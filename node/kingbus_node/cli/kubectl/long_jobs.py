@@ -21,25 +21,19 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.kubectl.arguments import CONFIG, CONFIG_DIR, LOGIN_FILES, Command, parse
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.cli.kubectl.commands import Needs
-from kingbus_node.cli.kubectl.job_runner import (
-    CannotStartError,
-    Ending,
-    JobRunner,
-    KubectlError,
-    call,
-    check_permissions,
-)
+from kingbus_node.cli.kubectl.job_runner import CannotStartError, Ending, JobRunner, check_permissions
 from kingbus_node.cli.kubectl.manifest import CONTAINER, Json, build_job
 from kingbus_node.cli.kubectl.port_forward import find_target
 from kingbus_node.cli.options import default_directory
 from kingbus_node.cli.typed import PLUGIN_OPTIONS_VARIABLE, TYPED, plugin_options
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.addresses import Address
 
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
 _LOOPBACK: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
 
 
-def run_in_pod(kubectl: Sequence[str], pod: str, words: Sequence[str]) -> int | None:
+def run_in_pod(kubectl: Kubectl, pod: str, words: Sequence[str]) -> int | None:
     """Run a short command that reads the archive in a node's pod. Return its exit code, or None if it runs here."""
     try:
         require_portable(parse(words))
@@ -47,16 +41,16 @@ def run_in_pod(kubectl: Sequence[str], pod: str, words: Sequence[str]) -> int | 
         say_local(error)
         return None
     program = "env", f"{PLUGIN_OPTIONS_VARIABLE}={plugin_options()}", "kingbus"
-    command = [*kubectl, "exec", pod, f"--container={CONTAINER}", "--", *program, *words, f"--config={CONFIG}"]
+    command = kubectl.command("exec", pod, f"--container={CONTAINER}", "--", *program, *words, f"--config={CONFIG}")
     if words[1] == "fetch" and sys.stdout.isatty():
         raise click.UsageError("a backup does not belong on a terminal: redirect the output")
     return subprocess.run(command, check=False).returncode
 
 
 class LongJobs:
-    """The Jobs of one cluster and one user. Methods raise click.ClickException."""
+    """The Jobs of one cluster and one user. Methods raise click.ClickException and KubectlError."""
 
-    def __init__(self, kubectl: Sequence[str], cluster: Cluster, pod: str | None, tool_image: str | None) -> None:
+    def __init__(self, kubectl: Kubectl, cluster: Cluster, pod: str | None, tool_image: str | None) -> None:
         self._kubectl, self._cluster, self._pod, self._tool_image = kubectl, cluster, pod, tool_image
         self._backups: Json = cluster.resource["spec"].get("archive", {}).get("backups", {})
 
@@ -93,7 +87,7 @@ class LongJobs:
         """Return whether this user has a Job for a command."""
         name = self._name(_identity(command).words(), self._user)
         with contextlib.suppress(KubectlError):  # a user who may not see Jobs has started none
-            return bool(call(self._kubectl, "get", "job", name, "--ignore-not-found"))
+            return bool(self._kubectl.get("job", name, "--ignore-not-found"))
         return False
 
     def _run(self, command: Command, needs: Needs, save_dir: Path) -> Ending:
@@ -183,10 +177,10 @@ class LongJobs:
             return self._tool_image, []
         with contextlib.suppress(KubectlError, ValueError, IndexError):  # it has no target, or that has no pod
             *namespace, _ = target = find_target(self._kubectl, server.host)
-            found = call(self._kubectl, "get", *target)
+            found = self._kubectl.get(*target)
             if found["kind"] == "Service":
                 selector = ",".join(f"{key}={value}" for key, value in found["spec"]["selector"].items())
-                found = call(self._kubectl, "get", *namespace, "pods", f"--selector={selector}")["items"][0]
+                found = self._kubectl.get(*namespace, "pods", f"--selector={selector}")["items"][0]
 
             def rank(container: Json) -> tuple[bool, bool]:
                 ports = [one["containerPort"] for one in container.get("ports", ())]
@@ -202,8 +196,7 @@ class LongJobs:
     def _check_release(self, words: Sequence[str]) -> None:
         """Raise CannotStartError if a pod lacks the options. A restore must work while no pod does, too."""
         shell = ["sh", "-c", '"$@" >/dev/null 2>&1 || echo earlier', "sh", *_RUNNER, "--check", "--", *words]
-        command = [*self._kubectl, "exec", self._pod or self._cluster.any_pod, f"--container={CONTAINER}", "--", *shell]
-        if subprocess.run(command, capture_output=True, check=False).stdout:
+        if self._kubectl.try_run("exec", self._pod or self._cluster.any_pod, f"--container={CONTAINER}", "--", *shell):
             raise CannotStartError("the pods run an earlier release of Kingbus")
 
     def _source(self) -> list[str]:
@@ -218,13 +211,13 @@ class LongJobs:
     @functools.cached_property
     def _user(self) -> str:
         try:
-            return str(call(self._kubectl, "auth", "whoami")["status"]["userInfo"]["username"])
+            return str(self._kubectl.document("auth", "whoami")["status"]["userInfo"]["username"])
         except KubectlError:  # before Kubernetes 1.28
             return ""
 
     @functools.cached_property
     def _statefulset(self) -> Json:
-        return call(self._kubectl, "get", "statefulset", self._cluster.name)
+        return self._kubectl.get("statefulset", self._cluster.name)
 
 
 def say_local(error: CannotStartError) -> None:

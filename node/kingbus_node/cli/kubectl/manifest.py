@@ -6,14 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from kingbus_node.cli.kubectl.arguments import CONFIG_DIR, LOGIN_DIR
-from kingbus_node.util.client_programs import COPY_CLIENT
+from kingbus_node.util.job_pod import client_container, job_pod_spec
 
 Json = dict[str, Any]
 
 CONTAINER: Final = "kingbus"
 _PATH: Final = "/tools/bin:/opt/kingbus/bin:/usr/local/bin:/usr/bin:/bin"
-_REQUESTS: Final = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-_NODES_ONLY: Final = ("initContainers", "affinity", "topologySpreadConstraints", "readinessGates")
 _NODES_VOLUMES: Final = ("tmp", "source", "source-admin", "source-tls", "access-tls")
 _INHERITED_VARIABLES: Final = ("KINGBUS_ARCHIVE__", "KINGBUS_ADMIN_CA_FILE", "KINGBUS_ADMIN_TOKEN_FILE")
 
@@ -35,16 +33,12 @@ def build_job(
     spec = template["spec"]
     node = next(one for one in spec["containers"] if one["name"] == CONTAINER)
     volumes, mounts = _inherit_volumes(spec, node, arguments)
-    for volume, path in (("tmp", "/tmp"), ("tools", "/tools")):
-        volumes.append({"name": volume, "emptyDir": {}})
-        mounts.append({"name": volume, "mountPath": path})
     if secret is not None:
         volumes.append({"name": "login", "secret": {"secretName": secret, "defaultMode": 0o440}})
         mounts.append({"name": "login", "mountPath": LOGIN_DIR, "readOnly": True})
     urls = ",".join(f"https://{pod}.{statefulset['spec']['serviceName']}.{namespace}.svc:8080" for pod in pods)
     variables = [one for one in node.get("env", ()) if _is_inherited(one["name"])]
-    common = _only(node, "securityContext") | {"resources": _REQUESTS if resources is None else resources}
-    container = _only(node, "name", "image", "imagePullPolicy", "envFrom") | common
+    container = _only(node, "name", "image", "imagePullPolicy", "envFrom", "securityContext")
     container |= {
         "command": [*map(_literal, command)],
         "args": [*map(_literal, arguments)],
@@ -52,13 +46,8 @@ def build_job(
         "env": [*variables, {"name": "KINGBUS_ADMIN", "value": urls}, {"name": "PATH", "value": _PATH}],
         "volumeMounts": mounts,
     }
-    pod = {key: value for key, value in spec.items() if key not in _NODES_ONLY}
-    pod |= {"restartPolicy": "Never", "automountServiceAccountToken": False}
-    pod |= {"containers": [container], "volumes": volumes}
-    if tool_image is not None:
-        tools = {"name": "tools", "image": tool_image, "command": ["sh", "-ec", COPY_CLIENT]}
-        tools_mount = {"volumeMounts": [{"name": "tools", "mountPath": "/tools"}]}
-        pod["initContainers"] = [tools | common | tools_mount | {"terminationMessagePolicy": "FallbackToLogsOnError"}]
+    tools = None if tool_image is None else client_container(tool_image)
+    pod = job_pod_spec(spec, container, volumes=volumes, tools=tools, resources=resources)
     if pull_secrets:
         pod["imagePullSecrets"] = [
             *{one["name"]: one for one in (*spec.get("imagePullSecrets", ()), *pull_secrets)}.values()

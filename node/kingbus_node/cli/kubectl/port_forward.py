@@ -10,6 +10,7 @@ import threading
 from collections.abc import Sequence
 from typing import IO, Final
 
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.addresses import Address, is_ip_address
 
 _WHILE_INPUT_IS_OPEN: Final = 'exec 3<&0; { read _ <&3; kill $$; } >/dev/null 2>&1 & exec "$@" </dev/null 3<&-'
@@ -42,8 +43,8 @@ def forwarded_port(output: IO[str]) -> int:
 class AdminForward:
     """A port-forward to the admin API of a pod, or of one that kubectl picks. Call `close` once."""
 
-    def __init__(self, kubectl: Sequence[str], pod: str) -> None:
-        self._command = [*kubectl, "port-forward", "--address=127.0.0.1", pod]
+    def __init__(self, kubectl: Kubectl, pod: str) -> None:
+        self._command = kubectl.command("port-forward", "--address=127.0.0.1", pod)
         self._port: int | None = None
         self._process = self._start()
 
@@ -72,7 +73,7 @@ class ServerRoutes:
     name is left as it is. Call `close` once.
     """
 
-    def __init__(self, kubectl: Sequence[str]) -> None:
+    def __init__(self, kubectl: Kubectl) -> None:
         self._kubectl = kubectl
         self._target = functools.cache(functools.partial(find_target, kubectl))
         self._forwards: list[subprocess.Popen[str]] = []
@@ -86,7 +87,7 @@ class ServerRoutes:
 
         if not (target := self._target(server.host)):
             return server
-        command = [*self._kubectl, "port-forward", "--address=127.0.0.1", *target, f":{server.port}"]
+        command = self._kubectl.command("port-forward", "--address=127.0.0.1", *target, f":{server.port}")
         process = start_forward(command)
         self._forwards = [*(one for one in self._forwards if one.poll() is None), process]
         assert process.stdout is not None
@@ -100,7 +101,7 @@ class ServerRoutes:
             _stop(process)
 
 
-def find_target(kubectl: Sequence[str], host: str) -> list[str]:
+def find_target(kubectl: Kubectl, host: str) -> list[str]:
     """Return kubectl's arguments for the pod or the Service of this name, or []."""
     labels = re.sub(r"\.svc(\..*)?$", "", host.lower()).split(".")
     if is_ip_address(host) or not all(re.fullmatch(r"[a-z0-9][-a-z0-9]*", label) for label in labels):
@@ -115,6 +116,5 @@ def find_target(kubectl: Sequence[str], host: str) -> list[str]:
     return service if len(rest) < 2 and _field(kubectl, service, "selector") else []
 
 
-def _field(kubectl: Sequence[str], target: Sequence[str], name: str) -> str:
-    command = [*kubectl, "get", *target, f"--output=jsonpath={{.spec.{name}}}"]
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+def _field(kubectl: Kubectl, target: Sequence[str], name: str) -> str:
+    return (kubectl.try_run("get", *target, f"--output=jsonpath={{.spec.{name}}}") or "").strip()

@@ -9,12 +9,13 @@ from typing import Final
 
 from kingbus_node.cli.kubectl.cluster import Cluster, fail, print_error
 from kingbus_node.cli.kubectl.local import run_on_pod
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.addresses import MYSQL_PORT
 
 _SWITCH_FLAGS: Final = ("--force", "--accept-purged", "--reset-log")
 
 
-def switch_source(kubectl: Sequence[str], cluster: Cluster, words: Sequence[str]) -> int:
+def switch_source(kubectl: Kubectl, cluster: Cluster, words: Sequence[str]) -> int:
     """Switch the source, update ``spec.source.endpoints`` (which the operator enforces), and return the exit code.
 
     The spec is patched first, which checks the user's permission. The BinlogCluster is paused during the switch, and
@@ -32,7 +33,7 @@ def switch_source(kubectl: Sequence[str], cluster: Cluster, words: Sequence[str]
 
     def change(spec: Mapping[str, object]) -> int:
         patch = ["patch", "binlogcluster", cluster.name, "--type=merge", "--patch", json.dumps({"spec": spec})]
-        return subprocess.run([*kubectl, *patch], stdout=subprocess.DEVNULL, check=False).returncode
+        return subprocess.run(kubectl.command(*patch), stdout=subprocess.DEVNULL, check=False).returncode
 
     def source(servers: object, step: int) -> dict[str, object]:
         """With a revision, the API server accepts other endpoints only together with a higher one."""

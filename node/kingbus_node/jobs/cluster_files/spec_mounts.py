@@ -13,9 +13,10 @@ import yaml
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.jobs.cluster_files.files import USERS
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.jobs.cluster_files.kubernetes import USERS_DIRECTORY, users_secret
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
-from kingbus_node.jobs.cluster_files.spec_secrets import Kubectl, Secrets
+from kingbus_node.jobs.cluster_files.spec_secrets import Secrets
 
 _LIST: Final = f"{USERS_DIRECTORY}/{USERS}"
 _REPORT: Final = f"""

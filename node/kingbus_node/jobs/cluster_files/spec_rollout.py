@@ -11,7 +11,7 @@ import contextlib
 import json
 import re
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -27,10 +27,11 @@ from kingbus_node.jobs.cluster_files.files import (
     locked,
     write_private,
 )
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.jobs.cluster_files.location import ClusterDirectory
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
-from kingbus_node.jobs.cluster_files.spec_secrets import Kubectl, Secrets
+from kingbus_node.jobs.cluster_files.spec_secrets import Secrets
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.waiting import wait_until
 
@@ -52,8 +53,8 @@ class SpecRollout:
     _observer: Observer
     _secrets: Secrets
 
-    def __init__(self, kubectl: Sequence[str], name: str, reconnect: Callable[[], None]) -> None:
-        self._kubectl, self._name, self._reconnect = Kubectl(kubectl), name, reconnect
+    def __init__(self, kubectl: Kubectl, name: str, reconnect: Callable[[], None]) -> None:
+        self._kubectl, self._name, self._reconnect = kubectl, name, reconnect
         self._checked: Document = {}
 
     @contextlib.contextmanager

@@ -5,13 +5,12 @@ from __future__ import annotations
 import base64
 import json
 import shlex
-import subprocess
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.jobs.cluster_files.files import Document
+from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 
 REVISION: Final = "kingbus.io/revision"
 """The label that counts a Secret's changes. The chart's admission policy refuses other values without a higher one."""
@@ -28,27 +27,6 @@ class SecretKey(NamedTuple):
         """Return a shell command that prints the value."""
         template = shlex.quote(f"{{{{index .data {json.dumps(self.key)} | base64decode}}}}")
         return f"kubectl get secret {self.secret} -n {namespace} -o go-template={template}"
-
-
-@dataclass(frozen=True, slots=True)
-class Kubectl:
-    """The user's kubectl. Methods raise OperationError."""
-
-    command: Sequence[str]
-
-    def run(self, *arguments: str, body: object = None) -> str:
-        """Return the output. `body` goes to the standard input as JSON, so that no process list shows it."""
-        text = "" if body is None else json.dumps(body)
-        done = subprocess.run([*self.command, *arguments], input=text, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise OperationError(f"kubectl {' '.join(arguments[:3])}: {done.stderr.strip()}")
-        return done.stdout
-
-    def document(self, *arguments: str, body: object = None) -> Document:
-        return dict(json.loads(self.run(*arguments, "-o", "json", body=body) or "{}"))
-
-    def get(self, *arguments: str) -> Document:
-        return self.document("get", *arguments)
 
 
 class Secrets:
