@@ -94,7 +94,8 @@ _CONFLICT_FIELDS: Final = ("transaction", "table", "kind", "key", "detail")
 @cache_dir_option
 @click.option(
     "--config", metavar="FILE", type=FILE,
-    help="A node's configuration file, for its archive settings. By default, those in the cluster's directory.",
+    help="A node's configuration file, which says where the archive of binlogs and backups is stored. By default, the "
+    "settings in the cluster's directory.",
 )  # fmt: skip
 @archive_option
 @click.option("--dry-run", is_flag=True, help="Check everything, and print the SQL instead of changing rows.")

@@ -164,7 +164,9 @@ def _loadable(store: BackupStore, backup_id: str, *, takes_clones: bool) -> Back
     except (ObjectError, ColdObjectError) as error:
         raise unusable(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error))) from error
     if backup.kind is BackupKind.CLONE and not takes_clones:
-        raise OperationError(f"{name} is a clone, not an SQL dump", Reason.BACKUP)
+        raise OperationError(
+            f"{name} is a clone, not an SQL dump. Choose a dump from `kingbus backup list`", Reason.BACKUP
+        )
     if backup.kind is BackupKind.COMMAND:
         raise OperationError(
             f"{name} is not an SQL dump. Write it out with `kingbus backup fetch`, start a server on it with its own "
