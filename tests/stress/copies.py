@@ -281,7 +281,8 @@ def _named(part: Part, named: list[str]) -> bool:
     """Return whether one of a part's objects is among the names that a command has printed."""
     ours = {str(ObjectName.of_table(part.database, name)) for name in part.names}
     ours |= {str(ObjectName.of_account(name, ACCOUNT_HOST)) for name in part.names}
-    return not ours.isdisjoint(named)
+    # The names of routines are printed in lower case.
+    return not {*map(str.lower, ours)}.isdisjoint(map(str.lower, named))
 
 
 def _without_counters(found: Mapping[Subject, str]) -> dict[Subject, str]:
