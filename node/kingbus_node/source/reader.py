@@ -289,8 +289,8 @@ def _advice(error: Refused, endpoint: Address, *, by_position: bool) -> str:
     """Return the advice to append to the refusal of a source that has diverged, if any."""
     if isinstance(error, Diverged) and by_position:
         return (
-            ". Without GTIDs, the log can continue only this server's own history. To begin a new one, run `kingbus "
-            f"source switch {endpoint} --reset-log`, and rebuild the replicas"
+            ". Without GTIDs, the log can continue only this server's own history. To begin a new one, run "
+            f"{suggest('source switch', endpoint, '--reset-log')}, and rebuild the replicas"
         )
     if isinstance(error, Diverged) and not error.missing:
         # Files and positions differ. Only an administrator can tell whether the GTIDs denote the same transactions.
