@@ -16,6 +16,7 @@ from kingbus_node.cli.options import defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.cli.prepare import WORK_LEFT
 from kingbus_node.cli.source import source
+from kingbus_node.util.suggestions import suggest
 
 
 @click.group()
@@ -30,7 +31,8 @@ def failover() -> None:
 def _alias(name: str, original: click.Command) -> click.Command:
     alias = copy.copy(original)
     alias.name = name
-    alias.help = f"{inspect.cleandoc(original.help or '')}\n\nThis is an alias of `kingbus source {original.name}`."
+    target = suggest("source", str(original.name))
+    alias.help = f"{inspect.cleandoc(original.help or '')}\n\nThis is an alias of {target}."
     return alias
 
 
