@@ -16,6 +16,7 @@ from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
 from kingbus_node.binlog.executed import executed_set
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.errors import Disconnected, ServerError
+from kingbus_node.dbserver.managed.cluster_sessions import read_clients
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, START_FENCED, accounts
@@ -29,6 +30,7 @@ STEPS = [
     *("persist_fencing", "make_writable", "write", "await_own_writes", "set_read_only", "write", "make_writable"),
     *("enable_semi_sync", "write", "disable_semi_sync"),  # which reports the waiting commit as successful
     *("enable_semi_sync", "write", "set_read_only", "fence", "write", "restart", "write"),
+    *("make_writable", "enable_semi_sync", "write", "disconnect", "disable_semi_sync", "fence"),
     *("drain", "make_writable", "undo_drain", "unfence", "make_writable"),
     *("replicate", "stop_replication", "start_replication", "reset_replication"),
     *("enable_semi_sync", "change_account"),
@@ -54,6 +56,10 @@ class Subject:
 
     def await_own_writes(self):
         return self.admin.await_applied(self.admin.poll().gtids.executed, 1)
+
+    def disconnect(self):
+        (client,) = read_clients(self.admin.queries, self.admin.cluster)
+        self.admin.execute(None, f"KILL {'SOFT ' if self.admin.dialect.is_mariadb else ''}{client.id}")
 
     def drain(self):
         self.admin.set_drained(in_time(), drained=True)

@@ -6,6 +6,8 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 from unittest.mock import patch
 
+from kingbus_node.dbserver.facts.sessions import read_sessions
+from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.failover import decisions, observation, protection
 from kingbus_node.failover.controller import FailoverController
@@ -43,6 +45,10 @@ def _trust_last_poll(topology, term, endpoint, server, observe_again=Topology.ob
     return (seen, seen.status(endpoint)) if seen.status(endpoint) else observe_again(topology, term, endpoint, server)
 
 
+def _kill_in_any_order(server, deadline):
+    server._kill("KILL", [session.id for session in read_sessions(server.queries)], deadline)
+
+
 MUTATIONS = {
     "rule-1-whole-log": Mutation(
         0, "the new source", [(PromotionRunner, "_await_applied", _nothing), (reader, "lacks_log", _nothing)]
@@ -69,6 +75,7 @@ MUTATIONS = {
     "rule-6-poll-again": Mutation(0, "nothing is wrong with it", [(Topology, "observe_again", _trust_last_poll)]),
     "rule-7-withdraw-route": Mutation(0, "still routed", [(Topology, "withdraw_route", _nothing)]),
     "rule-8-doubts": Mutation(0, "the new source", [(observation, "find_doubt", _nothing)]),
+    "kill-waiter-last": Mutation(0, "which the log lacks", [(MariadbServer, "_kill_clients", _kill_in_any_order)]),
     "risk-in-last-poll": Mutation(0, "the new source", [(Observation, "was_last_seen_at_risk", False)]),
 }
 

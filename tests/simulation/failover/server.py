@@ -85,7 +85,7 @@ class Server:
         self.is_up, self.is_paused, self.boot = True, False, max(self.boot + 1, int(self.scheduler.unix_time))
         self.is_fenced = self.is_read_only = self.starts_fenced
         self.mode_changed = self.is_drained = self.has_semi_sync = False
-        self.unacknowledged = 0
+        self.unacknowledged, self._killed = 0, set()
         if self.channel is not None:
             self.channel = Channel(self.channel.node)
 
@@ -136,6 +136,8 @@ class Server:
         return True
 
     def _finish(self, number):
+        if self._killed.intersection(self.waiting[number : number + 1]):
+            number = len(self.waiting)
         finished, self.waiting = self.waiting[:number], self.waiting[number:]
         self.committed += finished
         if self.clients:
@@ -170,9 +172,13 @@ class Server:
         if fenced and not self.dialect.is_mariadb:
             self.clients = []
 
-    def kill(self, number):
-        """On MySQL, the commit goes on waiting. On MariaDB it ends, and so do the others of its group commit."""
+    def kill(self, number, *, is_soft):
+        """The commit goes on waiting, except after MariaDB's hard kill: then it ends as soon as it is the first.
+
+        The other commits of its group end with it. The model assumes the worst, which is that all are in one group.
+        """
         for client in [one for one in self.clients if one.id == number]:
             self.clients.remove(client)
-            if self.dialect.is_mariadb and self.waiting and client.commit is self.waiting[0]:
-                self._finish(len(self.waiting))
+            if client.commit is not None and self.dialect.is_mariadb and not is_soft:
+                self._killed.add(client.commit)
+                self._finish(0)

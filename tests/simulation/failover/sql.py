@@ -169,8 +169,8 @@ def _set_fence(server, value):
 
 @_handles(r"(KILL .*|BEGIN NOT ATOMIC .*)")
 def _kill(server, sql):
-    for number in re.findall(r"KILL (\d+)", sql):
-        server.kill(int(number))
+    for soft, number in re.findall(r"KILL (SOFT )?(\d+)", sql):
+        server.kill(int(number), is_soft=bool(soft))
 
 
 @_handles(r"SET GLOBAL gtid_slave_pos = '(.*)'")
