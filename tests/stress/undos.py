@@ -117,7 +117,8 @@ class Undos:
                     self._report(f"seed {seed}, mistake {number}: {self._check_mistake(way)}")
                     self._check_replica()
                 for reason in _REFUSALS if refusals else ():
-                    self._check_refusal(reason)
+                    if (reason, self._source.binaries.release.name) != ("cascade", "mysql-9.7"):  # which logs them
+                        self._check_refusal(reason)
                 self._check_replica()
             except Exception as error:
                 (self._dba.directory / "statements.log").write_text(";\n".join(self._workload.statements))
