@@ -34,6 +34,7 @@ from kingbus_node.store.state import LogState
 
 _METADATA_READ: Final = 16 << 10  # bytes; a large GTID set needs a second request
 _WHOLE_READ: Final = 17 << 20  # likewise for an object with a very large entry
+_PROBES: Final = 8  # unreadable objects in a row, after which they are taken for old ones in cold storage
 _CACHE_SIZE: Final = 128
 
 
@@ -88,20 +89,54 @@ class ArchiveCatalog:
         ``high + 1``. So the change is in the object of the entry before that. An unreadable object counts as earlier.
         `near_low` says where the change probably is.
         """
-        start, end = low, high + 1
+
+        def is_before(obj: ObjectMetadata) -> bool:
+            return not is_later(LogState.from_json(obj.snapshot))
+
+        return self._bisect(is_before, low, high, near_low=near_low)[1]
+
+    def last_object(
+        self, is_before: Callable[[ObjectMetadata], bool | None], low: int, high: int
+    ) -> ObjectMetadata | None:
+        """Return the last object among the entries `low` to `high` that was seen to be before a place. `is_before`
+        returns None if an object does not tell. Such an object, or an unreadable one, can only make the result earlier.
+        """
+        return self._bisect(is_before, low, high, probes=_PROBES)[0]
+
+    def _bisect(
+        self,
+        is_before: Callable[[ObjectMetadata], bool | None],
+        low: int,
+        high: int,
+        *,
+        near_low: bool = False,
+        probes: int = 1,
+    ) -> tuple[ObjectMetadata | None, int]:
+        """Return the last object seen before a place, and the first entry seen after it. An object without a verdict
+        gets that of the next one, and `probes` of them in a row count as earlier.
+        """
+        start, last, end = low, None, high + 1
         while low <= high:
             middle = self.midpoint(low, high)
             if near_low:
                 middle = min(middle, low + 3 * (low - start))
-            obj = self.readable(middle)
-            if obj is None:
-                low = next(self.starts_after(middle), self._end_of(self._part_of(middle)))
-            elif is_later(LogState.from_json(obj.snapshot)):
-                end = max(low, obj.first)
-                high = end - 1
+            index = middle
+            for _ in range(probes):
+                if index > high:
+                    high = middle - 1
+                    break
+                obj = self.readable(index)
+                if obj is not None and (verdict := is_before(obj)) is not None:
+                    if verdict:
+                        last, low = obj, obj.last + 1
+                    else:
+                        end = max(low, obj.first)
+                        high = min(middle, end) - 1
+                    break
+                index = next(self.starts_after(index), self._end_of(self._part_of(index)))
             else:
-                low = obj.last + 1
-        return end
+                low = index
+        return last, end
 
     def midpoint(self, low: int, high: int) -> int:
         """Return the entry that a bisection tries next. Cached objects come first, because they cost no request."""

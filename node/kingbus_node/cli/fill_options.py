@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import click
 
-from kingbus_node.cli.options import FILE, ServerAddress, all_of, archive_option
-from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.cli.options import FILE, Duration, ServerAddress, all_of, archive_option
+from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME, FillOptions
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS, MAX_CONNECTIONS
 
 accept_differences_option: Final = click.option(
@@ -25,6 +25,14 @@ connections_option: Final = click.option(
     type=click.IntRange(1, MAX_CONNECTIONS),
     callback=lambda _context, _option, value: value or 0,
     help=f"How many connections read or insert a dump's rows at once. By default, {DEFAULT_CONNECTIONS}.",
+)
+max_blocking_time_option: Final = click.option(
+    "--max-blocking-time",
+    type=Duration(minimum=1),
+    default=f"{MAX_BLOCKING_TIME:g}s",
+    show_default=True,
+    help="Stop the dump or clone if it blocks another session on the copied server, such as an ALTER TABLE, for "
+    "longer than this.",
 )
 gtid_position_option: Final = click.option(
     "--gtid-position",
@@ -63,6 +71,7 @@ _OPTIONS: Final = (
                  "the nodes. Repeatable. By default, the nodes' own addresses."),
     accept_differences_option,
     connections_option,
+    max_blocking_time_option,
 )  # fmt: skip
 
 

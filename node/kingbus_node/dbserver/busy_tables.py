@@ -5,6 +5,11 @@ The caller watches the position.
 
 No application's transaction can be rolled back as the victim of a deadlock, as it could if one session locked several
 tables. Each lock has a session of its own, and of the requests that make writers queue, only one waits at a time.
+
+A table is "starved" if its transactions always overlap, so that LOCK TABLES READ is never granted. MariaDB then gets
+FLUSH TABLES WITH READ LOCK, which writers cannot overtake. On MySQL, that flush can hang beside open snapshots. LOCK
+TABLES WRITE is no way out: it extends along foreign keys and triggers, and deadlocks with any transaction that reads
+the table before it writes. So MySQL gets row locks that never wait, and a flush request that is never granted.
 """
 
 from __future__ import annotations
@@ -19,17 +24,20 @@ from pymysql.constants import ER
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
-from kingbus_node.dbserver.dialect import quote, quote_table
+from kingbus_node.dbserver.dialect import quote_name, quote_table
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.dbserver.provider_objects import is_provider_object
 from kingbus_node.dbserver.queries import Queries
-from kingbus_node.dbserver.write_hold import table_lock
+from kingbus_node.dbserver.write_hold import TIME_LIMIT_ERRORS, table_lock, time_limit
 
 _IDLE_LIMIT: Final = 3  # seconds after which the server releases a lock by itself, should this process be stopped
 _ANSWER_LIMIT: Final = 5.0  # seconds after which a request is killed, should the server overrun lock_wait_timeout
 _FLUSHABLE_WAIT: Final = 0.2
+_ROW_LOCKED_TABLES: Final = 8
+_LOCKED_ROWS: Final = 100_000  # of each table
+_ROW_LOCK_INTERVAL: Final = 0.1  # seconds
 _SETUP: Final = "SET SESSION autocommit = 1, lock_wait_timeout = 1"
 
 
@@ -45,9 +53,11 @@ class BusyTables:
         )
         names = ((str(database), str(table)) for database, table in rows)
         used = int(read_status(server, ["threads_connected"])["threads_connected"])
-        spare = (int(server.value("SELECT @@GLOBAL.max_connections")) - used) // 2  # applications need the others
+        spare = (int(server.value("SELECT @@GLOBAL.max_connections")) - used) // 3  # applications need the others
         self._tables = [name for name in names if name[0] != "mysql" or is_provider_object(*name)][: max(1, spare)]
         self._starved: set[tuple[str, str]] = set()
+        self._is_mariadb, self._rounds = server.dialect.is_mariadb, 0
+        self._queued: tuple[str, str] | None = None  # on MySQL, the table that gets the flush request
         self._turn = threading.Lock()
 
     @contextlib.contextmanager
@@ -56,15 +66,45 @@ class BusyTables:
         request that is still waiting ends within a second.
         """
         is_over = threading.Event()
+        starved = [name for name in self._tables[:count] if name in self._starved and not self._is_mariadb]
+        if starved:
+            self._queued = starved[self._rounds % len(starved)]
+            self._rounds += 1
         with contextlib.ExitStack() as stack:
             sessions = {name: stack.enter_context(contextlib.closing(self._connect())) for name in self._tables[:count]}
             for session in sessions.values():
                 session.query(_SETUP)
-            threads = stack.enter_context(ThreadPoolExecutor(max(1, len(sessions)), "table lock"))
+            threads = stack.enter_context(ThreadPoolExecutor(len(sessions) + _ROW_LOCKED_TABLES, "table lock"))
             stack.callback(is_over.set)
             for name, session in sessions.items():
                 threads.submit(self._hold_table, session, name, is_over)
+            for name in starved[:_ROW_LOCKED_TABLES]:
+                threads.submit(self._hold_rows, name, is_over)
             yield
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[ServerConnection]:
+        with contextlib.closing(self._connect()) as session:
+            session.set_timeout(_ANSWER_LIMIT)
+            session.query(f"{_SETUP}, wait_timeout = {_IDLE_LIMIT}")
+            session.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")  # which also locks gaps
+            session.query("BEGIN")
+            yield session
+
+    def _hold_rows(self, name: tuple[str, str], is_over: threading.Event) -> None:
+        """Lock a table's last rows and the gap after them, where most writes go. MySQL 5.7 refuses the statement."""
+        with contextlib.suppress(ServerError), self._transaction() as session:
+            rows = quote_table(name)
+            if key := session.table(f"SHOW KEYS FROM {rows} WHERE Key_name = 'PRIMARY' AND Seq_in_index = 1"):
+                rows += f" FORCE INDEX (PRIMARY) ORDER BY {quote_name(str(key[0]['Column_name']))} DESC"
+            session.query(time_limit(session.dialect, _ROW_LOCK_INTERVAL))
+            while not is_over.is_set():  # again, for the rows that were skipped
+                try:
+                    session.query(f"SELECT 1 FROM {rows} LIMIT {_LOCKED_ROWS}, 1 FOR SHARE SKIP LOCKED")
+                except QueryError as error:
+                    if error.code not in TIME_LIMIT_ERRORS:  # after those, the locks so far remain
+                        raise
+                is_over.wait(_ROW_LOCK_INTERVAL)
 
     def _hold_table(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> None:
         with contextlib.suppress(ServerError):  # then the position keeps moving, which the caller sees
@@ -90,32 +130,20 @@ class BusyTables:
                     self._starved.add(name)
 
     def _lock_in_turn(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> bool:
-        """Request the lock that new writers cannot overtake. Return False if there is none, if the account may not, or
-        if a long statement uses the table.
+        """Request the lock that new writers cannot overtake. Return False if it is another table's turn, if the account
+        may not, or if a long statement uses the table.
         """
-        if (request := _priority_lock(session, name)) is None:
+        if not self._is_mariadb and name != self._queued:
             return False
-        with self._turn:
+        with self._turn, contextlib.ExitStack() as stack:
             try:
-                if not is_over.is_set() and await_flushable(session, _FLUSHABLE_WAIT, name):
+                if not self._is_mariadb:  # this counts as a writer, so the request waits until its timeout
+                    writer = stack.enter_context(self._transaction())
+                    writer.query(f"SELECT 1 FROM {quote_table(name)} LIMIT 0 FOR UPDATE")
+                elif not is_over.is_set() and await_flushable(session, _FLUSHABLE_WAIT, name):
                     return False
                 if not is_over.is_set():
-                    session.query(request)
+                    session.query(f"FLUSH LOCAL TABLES {quote_table(name)} WITH READ LOCK")
             except (QueryError, Refused) as error:
                 return error.code == ER.LOCK_WAIT_TIMEOUT
         return True
-
-
-def _priority_lock(server: Queries, name: tuple[str, str]) -> str | None:
-    """Return the statement that locks this table alone ahead of new writers, if there is one."""
-    if server.dialect.is_mariadb:
-        return f"FLUSH LOCAL TABLES {quote_table(name)} WITH READ LOCK"
-    # On MySQL, that flush can hang beyond its timeout beside open snapshots. A write lock extends to related tables.
-    schema, table = map(quote, name)
-    is_related = server.query(
-        f"SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = {schema} "
-        f"AND EVENT_OBJECT_TABLE = {table} UNION SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS "
-        f"WHERE CONSTRAINT_SCHEMA = {schema} AND TABLE_NAME = {table} "
-        f"OR UNIQUE_CONSTRAINT_SCHEMA = {schema} AND REFERENCED_TABLE_NAME = {table}"
-    )
-    return None if is_related else f"LOCK TABLES {quote_table(name)} WRITE"

@@ -1001,6 +1001,11 @@ class Backups(Model):
         default=None,
         description="The most that a clone reads in a second, such as 100Mi. At least 1M. Default: no limit.",
     )
+    max_blocking_time: Duration | None = Field(
+        default=None,
+        description="A backup stops if it blocks another session, such as an ALTER TABLE, for longer than this. The "
+        "job starts it again after 5 minutes. At least 1s. Default: 10s.",
+    )
     prune_binlogs: bool | None = Field(
         default=None,
         description="Also delete the archived binlogs that no kept backup and no reader needs. The job then gets the "

@@ -18,6 +18,8 @@ from kingbus_operator.build.statefulset import CONTAINER, archive_volumes, confi
 OPTION_FILE: Final = "my.cnf"
 PRUNE_FAILED: Final = 90
 """The exit code of a step after the stored backup. It fails the job at once: a retry would back up again."""
+_RETRIES: Final = 'export KINGBUS_BACKUP_RETRIES="${KINGBUS_BACKUP_RETRIES:-2}"\n'
+"""The Job's own retries come too soon after a conflict with DDL. An image of an earlier release would refuse a flag."""
 _PRINT_LOGIN: Final = rf"""option() {{
   sed -n '1{{s/\r$//; s/[\\"]/\\&/g; s/.*/'$1'="&"/p;}}' {CONFIG_DIR}/backup/$2; echo
 }}
@@ -64,6 +66,8 @@ def _script(inputs: Inputs, backups: Backups) -> str:
             options.append(f"server-public-key-path={key_file}")
         functions, kingbus, login = _PRINT_LOGIN, f"login {' '.join(options)} | kingbus", "--defaults-file=/dev/stdin"
     create = f"{kingbus} backup create {config} {login}"
+    if backups.max_blocking_time is not None:
+        create += f" --max-blocking-time={backups.max_blocking_time}"
     rate = "" if backups.max_rate is None else f" --max-rate={backups.max_rate}"
     dump = create if backups.connections is None else f"{create} --connections={backups.connections}"
     first = f"{create} --method=clone{rate}" if backups.method == "Clone" else dump
@@ -84,7 +88,7 @@ def _script(inputs: Inputs, backups: Backups) -> str:
         steps.append(f"{prune} || exit {PRUNE_FAILED}")
     if backups.dump_every is not None or backups.verify_candidates:
         steps = ["status=0", *steps, "exit $status"]
-    return f"PATH=/tools/bin:$PATH\n{functions}" + "".join(f"{step}\n" for step in steps)
+    return f"PATH=/tools/bin:$PATH\n{_RETRIES}{functions}" + "".join(f"{step}\n" for step in steps)
 
 
 def _pod_template(inputs: Inputs, backups: Backups) -> object:

@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
+from support.servers.backup_accounts import create_backup_account
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 
@@ -35,13 +36,8 @@ class Pair:
         self.source, self.copy = source, copy
         self.is_mariadb = source.flavor is Flavor.MARIADB
         self.is_mysql_8 = not self.is_mariadb and not source.binaries.release.is_mysql_5
-        more = "BINLOG MONITOR, SLAVE MONITOR" if self.is_mariadb else "REPLICATION CLIENT"
-        more += ", XA_RECOVER_ADMIN" if self.is_mysql_8 else ""
-        source.sql(
-            "SET GLOBAL time_zone = '+09:00'",
-            "CREATE USER backup",
-            f"GRANT SELECT, SHOW VIEW, TRIGGER, EVENT, RELOAD, {more} ON *.* TO backup",
-        )
+        source.sql("SET GLOBAL time_zone = '+09:00'")
+        create_backup_account(source)
 
     def empty(self) -> None:
         for server in (self.source, self.copy):

@@ -221,6 +221,32 @@ def test_dump_starts_although_transactions_on_a_table_always_overlap(site: Site)
     assert taken.fingerprints.row_counts()["shop", "visits"] - before == int(str(taken.gtids).split("-")[-1]) - first
 
 
+@on("rds", "rds-mariadb", "rds-5.7")
+@pytest.mark.long(but="rds")
+def test_dump_of_a_busy_table_with_a_foreign_key_rolls_back_no_transaction(site: Site) -> None:
+    site.source.sql(
+        "CREATE TABLE shop.buyer (id INT PRIMARY KEY)",
+        "CREATE TABLE shop.bill (id SERIAL PRIMARY KEY, buyer INT, FOREIGN KEY (buyer) REFERENCES buyer (id))",
+        "INSERT INTO shop.buyer VALUES (1)",
+    )
+    # A transaction that reads before it writes would deadlock with a request for a write lock.
+    pause, write = "DO SLEEP(0.01 + RAND() / 50)", "INSERT INTO shop.bill (buyer) VALUES (1)"
+    slow = ("BEGIN", "SELECT 1 FROM shop.bill LIMIT 1", "DO SLEEP(0.003)", write, pause, "COMMIT")
+    delay = "binlog_group_commit_sync_delay" if site.is_mysql else "binlog_commit_wait_usec"
+    site.source.sql(f"SET GLOBAL {delay} = 5000")  # so on MySQL, some commit is always under way
+    try:
+        with writing(site.source, *[slow] * 16, pause=0):
+            with mock.patch.object(busy_tables.BusyTables, "_hold_rows"), site.dump() as flushed:
+                assert flushed.gtids
+            if site.release == "mysql-8.4":  # an account without RELOAD has only the row locks
+                rights = "SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES, PROCESS, REPLICATION CLIENT, XA_RECOVER_ADMIN"
+                site.source.sql(UNLOGGED, "CREATE USER locker", f"GRANT {rights} ON *.* TO locker")
+                with site.dump(Login("locker")) as locked:
+                    assert locked.gtids.covers(flushed.gtids)
+    finally:
+        site.source.sql(f"SET GLOBAL {delay} = DEFAULT", "DROP TABLE shop.bill, shop.buyer")
+
+
 @on("rds")
 def test_lock_request_that_gets_no_answer_is_killed(site: Site, monkeypatch) -> None:
     endless = "DO BENCHMARK(1000000000000, SHA1('lock'))"  # a disconnect alone does not end it

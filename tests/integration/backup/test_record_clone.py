@@ -7,13 +7,14 @@ import itertools
 import json
 import socket
 import ssl
-from collections.abc import Callable, Iterator
 
 import pymysql
 import pytest
 import yaml
 from click.testing import CliRunner, Result
 from support.servers.archives import wait_gtids_archived
+from support.servers.backup_accounts import create_backup_account
+from support.servers.clone_stages import at_end_of
 from support.servers.fixtures import Pool
 from support.servers.keyring import with_keyring
 from support.servers.repeating import repeating
@@ -47,6 +48,7 @@ class Site:
         self.source, self.bucket = source, pool.directory / "bucket"
         self.bucket.mkdir()
         source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id SERIAL, data BLOB)")
+        create_backup_account(source, clone=True)
         self.archive = {"url": f"file://{self.bucket}", "interval": "100ms"}
         self.config, self.login = pool.directory / "kingbus.yaml", pool.directory / "my.cnf"
         self.config.write_text(yaml.safe_dump({"archive": self.archive}))
@@ -57,17 +59,17 @@ class Site:
     def run(self, *words: str) -> Result:
         return CliRunner().invoke(main, [*words, f"--config={self.config}"], catch_exceptions=False)
 
-    def create(self, *options: str, login: str = "user=root") -> Result:
+    def create(self, *options: str, login: str = "user=backup") -> Result:
         self.login.write_text(f"[client]\n{login}\n")
         common = ("--method=clone", f"--admin=127.0.0.1:{self.node.admin_port}", f"--defaults-file={self.login}")
         return self.run("backup", "create", *common, "-o", "json", *options)
 
-    def created(self, *options: str, login: str = "user=root") -> Backup:
+    def created(self, *options: str, login: str = "user=backup") -> Backup:
         result = self.create(*options, login=login)
         assert result.exit_code == 0, result.output
         return self.store.get(json.loads(result.stdout)["id"])
 
-    def refusal(self, *options: str, login: str = "user=root") -> str:
+    def refusal(self, *options: str, login: str = "user=backup") -> str:
         before = self.store.ids(), self.store.stored_parts()
         result = self.create(*options, login=login)
         assert (result.exit_code, (self.store.ids(), self.store.stored_parts())) == (1, before), result.output
@@ -112,22 +114,6 @@ def restore(site: Site, backup: Backup, recipient: Server) -> None:
     gtids = executed_from_json(backup.flavor, executed_gtids(recipient))
     assert gtids.covers(backup.at_least)
     assert backup.at_most.covers(gtids)
-
-
-@contextlib.contextmanager
-def at_end_of(stage: clone.Stage, action: Callable[[], object]) -> Iterator[None]:
-    """Run `action` while the donor waits for the acknowledgement of a stage."""
-    parse = clone.parse_descriptor
-
-    def parse_and_act(payload: bytes, locator: bytes) -> clone.Descriptor:
-        descriptor = parse(payload, locator)
-        if descriptor.ack and descriptor.stage is stage:
-            action()
-        return descriptor
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(clone, "parse_descriptor", parse_and_act)
-        yield
 
 
 @pytest.mark.long
@@ -255,6 +241,16 @@ def test_clone_ends_before_its_redo_log_fills_the_disk(site: Site, monkeypatch: 
         assert "MiB of redo log" in site.refusal()
 
 
+def test_clone_gives_way_to_an_index_build_and_is_retried(site: Site) -> None:
+    site.write()
+    pending, before = ["ALTER TABLE shop.t ADD INDEX prefix (data(4))"], site.store.ids()
+    with at_end_of(clone.Stage.PAGES, lambda: pending and site.source.sql(pending.pop())):
+        result = site.create("--max-blocking-time=1s", "--retries=1", "--retry-delay=1s")
+    assert result.exit_code == 0, result.output
+    assert "(ALTER TABLE shop.t ADD INDEX prefix (data(4))) for more than 1 s" in result.stderr
+    assert site.store.ids() == [*before, json.loads(result.stdout)["id"]]
+
+
 def test_upper_bound_has_the_gtids_that_are_being_committed(site: Site) -> None:
     one, other = (f"{digit * 8}-1111-1111-1111-111111111111" for digit in "12")
     owned = [f"{one}:5", f"{one}:17", f"{other}:3", f"{other}:tag:4"]
@@ -271,6 +267,7 @@ def test_upper_bound_has_the_gtids_that_are_being_committed(site: Site) -> None:
 def test_outside_tablespace_and_missing_plugin_are_named_together(site: Site, pool: Pool) -> None:
     (outside := pool.directory / "outside").mkdir()
     server = pool.server("mysql-8.4", {"innodb-directories": str(outside)})
+    create_backup_account(server, clone=True)
     server.sql(
         "CREATE DATABASE d",
         f"CREATE TABLE d.far (id INT) DATA DIRECTORY '{outside}'",
@@ -282,7 +279,9 @@ def test_outside_tablespace_and_missing_plugin_are_named_together(site: Site, po
 
 
 def test_mariadb_is_refused(site: Site, pool: Pool) -> None:
-    assert "MariaDB has no clone plugin" in site.refusal(f"--from=127.0.0.1:{pool.server('mariadb-10.11').port}")
+    assert "MariaDB has no clone plugin" in site.refusal(
+        f"--from=127.0.0.1:{pool.server('mariadb-10.11').port}", login="user=root"
+    )
 
 
 def test_encryption_keys_need_tls_and_an_encrypted_archive(pool: Pool) -> None:
@@ -292,5 +291,5 @@ def test_encryption_keys_need_tls_and_an_encrypted_archive(pool: Pool) -> None:
     assert "shop/secret in the clear, so it needs archive.encryption.key_file" in site.refusal()
     (key := pool.directory / "key").write_text("plain\n" + "ab" * 32)
     site.config.write_text(yaml.safe_dump({"archive": {**site.archive, "encryption": {"key_file": str(key)}}}))
-    assert "needs a connection with TLS." in site.refusal(login="user=root\nssl-mode=DISABLED")
+    assert "needs a connection with TLS." in site.refusal(login="user=backup\nssl-mode=DISABLED")
     assert site.create().exit_code == 0

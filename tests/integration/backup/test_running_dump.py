@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from unittest import mock
 
 import pytest
+from support.servers.backup_accounts import create_backup_account
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import ContentionError, OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.sql_dump import readers
 from kingbus_node.dbserver.errors import ServerError
@@ -23,6 +26,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.copies.blocking import DumpGuard
 from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.util.addresses import Address
 
@@ -43,11 +47,10 @@ KEYS = {
 def server(request, module_pool: Pool) -> Iterator[Server]:
     """Yield a server with the account `plain`, which may not read the binlog, and has three connections."""
     server = module_pool.server(request.param)
-    more = "REPLICATION CLIENT" if request.param == "mysql-5.7" else "REPLICATION CLIENT, XA_RECOVER_ADMIN"
-    more = "BINLOG MONITOR, SLAVE MONITOR" if server.flavor is Flavor.MARIADB else more
+    create_backup_account(server)
+    create_backup_account(server, "plain", minimal=True)
     server.sql(
-        "CREATE USER plain WITH MAX_USER_CONNECTIONS 3",
-        f"GRANT SELECT, SHOW VIEW, TRIGGER, EVENT, RELOAD, {more} ON *.* TO plain",
+        "ALTER USER plain WITH MAX_USER_CONNECTIONS 3",
         "CREATE DATABASE shop CHARACTER SET utf8mb4",
         "USE shop",
         "SET sql_mode = ''",
@@ -60,8 +63,8 @@ def server(request, module_pool: Pool) -> Iterator[Server]:
     server.kill()
 
 
-def dump_of(server: Server, user: str = "root", connections: int = 0) -> Dump:
-    return Dump(Login(user), Address("127.0.0.1", server.port), connections=connections)
+def dump_of(server: Server, user: str = "backup", connections: int = 0, **options) -> Dump:
+    return Dump(Login(user), Address("127.0.0.1", server.port), connections=connections, **options)
 
 
 def read(dump: Dump) -> bytes:
@@ -96,7 +99,7 @@ def test_lost_connection_fails_the_dump(server: Server) -> None:
     assert dump.fingerprints is None
 
 
-@pytest.mark.parametrize("user", ["root", "plain"])
+@pytest.mark.parametrize("user", ["backup", "plain"])
 def test_objects_created_after_the_snapshot_are_left_out(server: Server, user: str) -> None:
     with dump_of(server, user, 1) as dump:
         server.sql(
@@ -107,14 +110,14 @@ def test_objects_created_after_the_snapshot_are_left_out(server: Server, user: s
             "DROP TABLE shop.scratch",
             "DROP VIEW IF EXISTS shop.nothing",
         )
-        if user == "root":
+        if user == "backup":
             server.sql(
                 "USE shop",
                 "CREATE TEMPORARY TABLE mine (n INT)",
                 "ALTER TABLE mine ADD KEY (n)",
-                "ALTER TABLE later_root ADD m INT",
-                "CREATE VIEW later_root_view AS SELECT * FROM a",
-                "CREATE TRIGGER later_root BEFORE INSERT ON later_root FOR EACH ROW SET @n = 1",
+                "ALTER TABLE later_backup ADD m INT",
+                "CREATE VIEW later_backup_view AS SELECT * FROM a",
+                "CREATE TRIGGER later_backup BEFORE INSERT ON later_backup FOR EACH ROW SET @n = 1",
                 "INSERT INTO cache VALUES (1)",
             )
         assert f"later_{user}".encode() not in read(dump)
@@ -134,7 +137,7 @@ def test_table_created_just_before_the_snapshot_is_dumped(server: Server, monkey
         assert b"CREATE TABLE `just_before`" in read(dump)
 
 
-@pytest.mark.parametrize(("user", "reason"), [("root", SWAP), ("plain", "RENAME TABLE was run|altered or replaced")])
+@pytest.mark.parametrize(("user", "reason"), [("backup", SWAP), ("plain", "RENAME TABLE was run|altered or replaced")])
 def test_doomed_dump_stops_at_once(server: Server, user: str, reason: str, monkeypatch) -> None:
     monkeypatch.setattr("kingbus_node.jobs.copies.dump._WATCH_INTERVAL", 0)
     with dump_of(server, user, 1) as dump:
@@ -158,6 +161,56 @@ def test_table_may_be_truncated_only_once_it_has_been_read(server: Server, monke
             assert any(("shop", "cache") in dump._watch.finished for _ in chunks)
         server.sql("TRUNCATE shop.cache")
         assert b"Dump completed" in b"".join(chunks)
+
+
+def stall_in_dense_table(dump: Dump, monkeypatch) -> Iterator[bytes]:
+    """Stop taking the output, as a slow store does, while the dump holds the table `dense`. Return the rest."""
+    monkeypatch.setattr(readers, "_PLAN_AHEAD", 1)
+    monkeypatch.setattr("kingbus_node.dbserver.dba.sql_dump.rows._STATEMENT", 10_000)
+    dump._fingerprinting.result()
+    chunks, seen = dump.chunks(1000), b""
+    while b"INSERT INTO `dense`" not in seen:
+        seen = seen[-100:] + next(chunks)
+    return chunks
+
+
+@pytest.mark.parametrize(
+    ("user", "named"),
+    [("backup", r"session \d+ of root@\S+ \(LOCK TABLES .*"), ("plain", "another session")],
+    ids=["documented", "minimal"],
+)
+def test_stalled_dump_gives_way_to_a_session_that_waits_for_its_table(
+    server: Server, user: str, named: str, monkeypatch
+) -> None:
+    with dump_of(server, user, 1, max_blocking_time=2) as dump:
+        rest = stall_in_dense_table(dump, monkeypatch)
+        server.sql("SET lock_wait_timeout = 30", "LOCK TABLES shop.dense WRITE")
+        with pytest.raises(ContentionError, match=f"blocked {named} on the table `shop`.`dense`"):
+            list(rest)
+
+
+def test_dump_goes_on_while_sessions_wait_for_somebody_else(server: Server, monkeypatch) -> None:
+    with dump_of(server, connections=1, max_blocking_time=2) as dump, ThreadPoolExecutor(1) as thread:
+        rest = stall_in_dense_table(dump, monkeypatch)
+        with closing(server.connect()) as other:
+            other.query("LOCK TABLES shop.a WRITE")  # the dump has read and released it
+            waiter = thread.submit(server.sql, "SELECT COUNT(*) FROM shop.a")
+            with mock.patch.object(DumpGuard, "_inspect", autospec=True, side_effect=DumpGuard._inspect) as checks:
+                wait_until(lambda: checks.call_count > 6, 60, "the guard to look for longer than its limit")
+        assert waiter.result()
+        assert b"Dump completed" in b"".join(rest)
+    assert dump.warnings == []
+
+
+def test_minimal_account_never_keeps_a_finished_table_locked_against_others(server: Server, monkeypatch) -> None:
+    with dump_of(server, "plain", 1) as dump:
+        rest = stall_in_dense_table(dump, monkeypatch)
+        server.sql("SET lock_wait_timeout = 30", "LOCK TABLES shop.a WRITE")
+        if server.flavor is Flavor.MYSQL:
+            assert b"Dump completed" in b"".join(rest)
+        else:
+            with pytest.raises(ContentionError, match=r"`shop`.`a` for more than 2 s.*GRANT BINLOG ADMIN"):
+                list(rest)
 
 
 def test_ddl_on_a_replica_that_does_not_log_it_fails_the_dump(server: Server, pool: Pool, request) -> None:
@@ -194,6 +247,7 @@ def test_failover_does_not_take_the_search_for_ddl_for_another_replica(release: 
 
 def test_ddl_in_a_purged_binlog_fails_the_dump(pool: Pool) -> None:
     server = pool.server(SOURCE[Flavor.MARIADB])
+    create_backup_account(server)
     server.sql("CREATE DATABASE shop")
     with dump_of(server) as dump:
         server.sql("ALTER DATABASE shop COLLATE utf8mb4_bin", "FLUSH BINARY LOGS")

@@ -77,4 +77,4 @@ def test_statement_whose_end_is_unknown_spoils_the_dump():
 
 
 def test_named_statement_shows_no_password():
-    assert abridge(Statement(b"ALTER SERVER s\nOPTIONS (PASSWORD 'secret')")) == "ALTER SERVER s OPTIONS (PASSWORD …"
+    assert abridge("ALTER SERVER s\nOPTIONS (PASSWORD 'secret')") == "ALTER SERVER s OPTIONS (PASSWORD …"

@@ -213,3 +213,12 @@ def test_last_backup_is_shown_kept_without_leader_and_dropped_when_deleted():
         assert status_of(world, unknown, present=found)["lastBackup"] == found["lastBackup"]
     listed = with_archive(world, ArchiveView("s3://b", datetime.now(UTC)))
     assert "lastBackup" not in status_of(world, listed, present=found)
+
+
+def test_job_limits_the_blocking_time_of_both_backups_and_retries_them(tmp_path):
+    (container,) = job_template({"method": "Clone", "dumpEvery": "1w", "maxBlockingTime": "1m"})["spec"]["containers"]
+    (tmp_path / "kingbus").write_text('#!/bin/sh\necho "$@" --retries=$KINGBUS_BACKUP_RETRIES\n')
+    (tmp_path / "kingbus").chmod(0o755)
+    done = run(*container["command"], *container["args"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"})
+    backups = [parse(line.split()).values for line in done.stdout.splitlines()[:2]]
+    assert [(one["max_blocking_time"], one["retries"]) for one in backups] == [(60, 2)] * 2

@@ -1116,6 +1116,12 @@ spec:
                         type: string
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         maxLength: 24
+                      maxBlockingTime:
+                        description: 'A backup stops if it blocks another session, such as an ALTER TABLE, for longer than
+                          this. The job starts it again after 5 minutes. At least 1s. Default: 10s.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
                       pruneBinlogs:
                         description: Also delete the archived binlogs that no kept backup and no reader needs. The job then
                           gets the admin token, to ask the nodes for their readers.

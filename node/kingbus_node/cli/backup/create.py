@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -9,7 +11,7 @@ import click
 from kingbus_node.cli.backup.shared import manifest_fields, running
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import connections_option
+from kingbus_node.cli.fill_options import connections_option, max_blocking_time_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
     Duration,
@@ -48,13 +50,15 @@ method_options = all_of(
         type=click.Choice(["dump", "clone"]),
         default="dump",
         show_default=True,
-        help="`clone` stores MySQL's files. It is faster, but only Kingbus restores it, into the same MySQL series.",
+        help="`dump` stores SQL. `clone` stores InnoDB's files, using MySQL's clone plugin. A clone is faster, but "
+        "only Kingbus can restore it, and only into the same MySQL series, such as 8.4.",
     ),
     click.option(
         "--max-rate",
         metavar="SIZE",
         callback=_parse_rate,
-        help="The most that a clone reads of the server's files in a second, such as 100MiB. By default, no limit.",
+        help="With --method clone, read at most SIZE per second from the server, such as 100MiB. By default, there is "
+        "no limit.",
     ),
 )
 from_option = click.option(
@@ -65,21 +69,47 @@ from_option = click.option(
 )
 
 
+def contention_options(retries: int) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Return the options for a backup that conflicts with other sessions, with this default for --retries."""
+    return all_of(
+        max_blocking_time_option,
+        click.option(
+            "--retries",
+            metavar="N",
+            type=click.IntRange(min=0),
+            default=retries,
+            show_default=True,
+            envvar="KINGBUS_BACKUP_RETRIES",
+            help="How many times to start again if the backup stops because of another session, such as one that "
+            "runs DDL.",
+        ),
+        click.option(
+            "--retry-delay",
+            type=Duration(),
+            default="5m",
+            show_default=True,
+            help="How long to wait before each retry.",
+        ),
+    )
+
+
 @click.command()
 @from_option
 @method_options
 @click.option(
     "--command",
     metavar="COMMAND",
-    help="Store the standard output of this bash command instead of a dump: a backup of --from by any tool.",
+    help="Back up with your own tool: run this bash command, and store its standard output as the backup. The command "
+    "must back up the server that --from names.",
 )
 @click.option(
     "--if-older-than",
     "period",
     type=Duration(),
-    help="Do nothing unless the newest usable backup of this method is about this old, such as 7d.",
+    help="Skip the backup if a usable one with the same --method is younger than about this age, such as 7d.",
 )
 @connections_option
+@contention_options(retries=0)
 @defaults_file_option
 @node_file_option
 @archive_option
@@ -94,19 +124,24 @@ def create(
     command: str | None,
     period: float | None,
     connections: int,
+    max_blocking_time: float,
+    retries: int,
+    retry_delay: float,
     form: Format,
 ) -> None:
-    """Dump a server into the archive, with the fingerprints of its tables.
+    """Back up a database server into the archive, with checksums of its tables.
 
-    Commits wait for a moment while the dump starts. The backup counts only if the dump matches its position: DDL on
-    one of its objects, or a write to a table outside InnoDB, stops the command.
+    Commits wait for a moment while the dump starts. The dump must be consistent with its binlog position, so the
+    command fails if DDL changes a dumped object meanwhile, or if a non-InnoDB table is written to.
 
-    With --method clone, it stores what MySQL's clone plugin sends instead. DDL can go on, but all tables must be
-    InnoDB.
+    With --method clone, it stores a physical copy made by MySQL's clone plugin instead. DDL is then allowed, but all
+    tables must be InnoDB.
 
     With --from, no running cluster is needed.
     """
-    run_create(job, backup_request(address, method, max_rate, command, connections), form, period)
+    request = backup_request(address, method, max_rate, command, connections)
+    request = replace(request, max_blocking_time=max_blocking_time, retries=retries, retry_delay=retry_delay)
+    run_create(job, request, form, period)
 
 
 def backup_request(

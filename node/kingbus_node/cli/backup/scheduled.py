@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import click
 
-from kingbus_node.cli.backup.create import backup_request, from_option, method_options, run_create
+from kingbus_node.cli.backup.create import backup_request, contention_options, from_option, method_options, run_create
 from kingbus_node.cli.backup.prune import prune_options, run_prune
 from kingbus_node.cli.backup.shared import running
 from kingbus_node.cli.fill_options import connections_option
@@ -18,19 +18,29 @@ from kingbus_node.util.addresses import Address
 
 
 @click.command()
-@click.option("--config", required=True, metavar="FILE", type=FILE, help="The configuration of this host's node.")
+@click.option(
+    "--config",
+    required=True,
+    metavar="FILE",
+    type=FILE,
+    help="The configuration file of the Kingbus node on this host.",
+)
 @defaults_file_option
 @from_option
 @method_options
 @click.option(
-    "--dump-every", type=Duration(), help="After a clone, also take a dump if the newest is this old, such as 7d."
+    "--dump-every",
+    type=Duration(),
+    help="With --method clone, also take an SQL dump whenever the newest dump has reached this age, such as 7d.",
 )
 @connections_option
+@contention_options(retries=2)
 @prune_options
 @click.option(
     "--verify-candidates",
     is_flag=True,
-    help="Afterwards, run `kingbus candidates verify`, even if the backup has failed. A difference fails this command.",
+    help="After the backup, even a failed one, compare each failover candidate's data with the source's (`kingbus "
+    "candidates verify`). This command fails if a candidate differs.",
 )
 @with_job
 def scheduled(
@@ -40,17 +50,21 @@ def scheduled(
     max_rate: int,
     dump_every: float | None,
     connections: int,
+    max_blocking_time: float,
+    retries: int,
+    retry_delay: float,
     keep: int,
     binlogs: bool,
     verify_candidates: bool,
 ) -> None:
-    """Run `create` and then `prune`, if this host's node is the leader.
+    """Take a backup and prune old ones, but only if this host's node is the leader.
 
     kingbus-backup.timer runs it on all hosts at the same moment, so the cluster gets one backup.
     """
     if dump_every is not None and method != "clone":
         raise click.UsageError("--dump-every needs --method clone")
     request = backup_request(address, method, max_rate, None, connections if dump_every is None else 0)
+    request = replace(request, max_blocking_time=max_blocking_time, retries=retries, retry_delay=retry_delay)
     with running(job):
         from kingbus_node.cli.candidates_verify import compare_candidates
         from kingbus_node.config.loader import load
@@ -78,7 +92,7 @@ def scheduled(
 
     succeeded = attempt(lambda step: run_create(step, request, "table"))
     if dump_every is not None:
-        dump = backup_request(address, "dump", 0, None, connections)
+        dump = replace(request, clone=False, max_rate=0, connections=connections)
         succeeded &= attempt(lambda step: run_create(step, dump, "table", dump_every))
     if succeeded or dump_every is not None:
         succeeded &= attempt(lambda step: run_prune(step, keep, "table", binlogs=binlogs))

@@ -33,3 +33,7 @@ class OperationError(Exception):
     def __init__(self, message: str, reason: Reason = Reason.OTHER) -> None:
         super().__init__(message)
         self.reason = reason
+
+
+class ContentionError(OperationError):
+    """A dump or a clone has failed because of other work on its server, or a failover. A retry may succeed."""

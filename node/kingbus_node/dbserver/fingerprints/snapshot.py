@@ -15,7 +15,8 @@ from typing import Final, Self, TypeVar
 
 from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT, ServerConnection
 from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT, quote
-from kingbus_node.dbserver.errors import Refused, ServerError, Stopped
+from kingbus_node.dbserver.errors import ServerError, Stopped
+from kingbus_node.dbserver.held_tables import HeldTables
 from kingbus_node.dbserver.queries import Queries, Row
 
 Tick = Callable[[int, int], None]
@@ -94,14 +95,12 @@ class Snapshot(Queries):
         self.progress = (0, 0)
         """The arguments for `tick`."""
         self._sessions: list[Row] = []
+        self.held: dict[ServerConnection, HeldTables] = {}
         with contextlib.ExitStack() as stack:
             self._connections = [stack.enter_context(contextlib.closing(connect())) for _ in range(connections)]
             for connection in self._connections:
                 neutralize_session(connection)
-                if connection.dialect.is_mariadb:
-                    # Without this, it keeps its locks on tables until the snapshot ends, as it does for mariadb-dump.
-                    with contextlib.suppress(Refused):
-                        connection.query("SET SESSION sql_log_bin = 0")
+                self.held[connection] = HeldTables(connection)
                 connection.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
                 self._sessions += connection.query(f"{_SESSION} = CONNECTION_ID()")
                 connection.set_timeout(_STATEMENT_TIMEOUT)
@@ -132,6 +131,7 @@ class Snapshot(Queries):
         for connection in self._connections:
             connection.set_timeout(QUERY_TIMEOUT)  # there is no tick meanwhile
             connection.query("ROLLBACK")  # at a commit, MariaDB would log the savepoint, as an errant transaction
+            self.held[connection].note_end()
             connection.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
             connection.query("SAVEPOINT unlocked")
             connection.set_timeout(_STATEMENT_TIMEOUT)
@@ -143,11 +143,11 @@ class Snapshot(Queries):
     def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
         return self.wait(self.start(lambda server: server.table(sql)))
 
-    def start(self, read: Callable[[Queries], _T]) -> Future[_T]:
-        """Let the next free connection run `read`, and then release its locks on tables."""
+    def start(self, read: Callable[[Queries], _T], table: str = "") -> Future[_T]:
+        """Let the next free connection run `read`, and then release its locks. `table`: the one that it reads."""
         future: Future[_T] = Future()
         self._unfinished.add(future)
-        self._jobs.put(partial(self._run, read, future))
+        self._jobs.put(partial(self._run, read, table, future))
         return future
 
     def wait(self, future: Future[_T]) -> _T:
@@ -196,7 +196,8 @@ class Snapshot(Queries):
             while (job := self._jobs.get()) and not self._closed.is_set():
                 job(connection)
 
-    def _run(self, read: Callable[[Queries], _T], future: Future[_T], connection: ServerConnection) -> None:
+    def _run(self, read: Callable[[Queries], _T], table: str, future: Future[_T], connection: ServerConnection) -> None:
+        self.held[connection].current = table
         try:
             result = read(connection)
             self._unlock(connection)
@@ -216,3 +217,4 @@ class Snapshot(Queries):
         """
         if self._has_begun:
             connection.query("ROLLBACK TO SAVEPOINT unlocked")
+        self.held[connection].note_release()

@@ -111,7 +111,7 @@ class Table:
 
     def start(self, keys: KeyRange) -> Future[RowSum]:
         """Start to sum up a range."""
-        return self._snapshot.start(lambda server: self.read_sum(server, keys))
+        return self._snapshot.start(lambda server: self.read_sum(server, keys), _sql(self.name))
 
     def read_sum(self, server: Queries, keys: KeyRange) -> RowSum:
         """Sum up a range in any neutral session, on a server where the table has these columns and this key."""
@@ -130,7 +130,7 @@ class Table:
         """Return the key of a range's row, or None if it has too few rows."""
         assert self.key is not None
         sql = f"SELECT {self.key.selected} FROM {self.rows_in(keys)} ORDER BY {self.key.order} LIMIT {offset}, 1"
-        rows: Sequence[Row] = self.wait(self._snapshot.start(lambda server: server.query(sql)))
+        rows: Sequence[Row] = self.wait(self._snapshot.start(lambda server: server.query(sql), _sql(self.name)))
         return tuple(map(str, rows[0])) if rows else None
 
     def start_chunks(self, within: KeyRange = WHOLE_TABLE, rows: int = 0) -> Iterator[StartedChunk]:

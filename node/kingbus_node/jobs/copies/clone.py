@@ -25,8 +25,10 @@ from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.attach import make_read_only
+from kingbus_node.jobs.copies.blocking import CloneGuard
 from kingbus_node.jobs.copies.clone_donor import CloneDonor
 from kingbus_node.jobs.copies.donor_profile import DonorProfile, read_profile
+from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.load import LOAD_LOCK, end_earlier_load
 from kingbus_node.jobs.copies.own_accounts import put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import install_again, option_unknown_after_clone
@@ -176,6 +178,7 @@ def clone(
     command: journal.Command,
     listen: Address | None = None,
     note: str = "",
+    max_blocking_time: float = MAX_BLOCKING_TIME,
 ) -> None:
     """Replace the recipient's data, and reconnect its session after the restart, with the donor's login.
 
@@ -186,7 +189,7 @@ def clone(
         if isinstance(donor, StoredClone):
             is_supervised = _copy_stored(donor, recipient, journal.mark_restart(command, note or donor.name), listen)
         else:
-            is_supervised = _copy_live(donor, recipient, journal.mark_restart(command))
+            is_supervised = _copy_live(donor, recipient, journal.mark_restart(command), max_blocking_time)
     except (QueryError, Refused) as error:
         name = f"backup {donor.name}" if isinstance(donor, StoredClone) else donor.address
         raise CloneFailedError(f"{recipient.address} cannot clone {name}: {error}", Reason.LOAD) from error
@@ -222,14 +225,16 @@ def put_back(recipient: DbaSession, own: OwnParts | None, report: FillReport) ->
         report.kept_accounts = list(map(str, kept))
 
 
-def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str]) -> bool:
+def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str], max_blocking_time: float) -> bool:
     donor.take_on(Job.CLONE)
     warn_of_install_risk(donor, _PLUGIN[0])
     _install(donor)
     _install(recipient)
     login = donor.login
     _prepare(recipient, mark)
-    return _copy(recipient, donor.address, login.user, login.password.decode(errors="surrogateescape"), login.tls.mode)
+    password = login.password.decode(errors="surrogateescape")
+    guard = CloneGuard(donor, donor.address, max_blocking_time)
+    return _copy(recipient, donor.address, login.user, password, login.tls.mode, guard)
 
 
 def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str], listen: Address | None) -> bool:
@@ -297,7 +302,9 @@ def _prepare(recipient: DbaSession, mark: Sequence[str]) -> None:
     recipient.assume({"super_read_only": "OFF"})
 
 
-def _copy(recipient: DbaSession, donor: Address, user: str, password: str, tls_mode: str) -> bool:
+def _copy(
+    recipient: DbaSession, donor: Address, user: str, password: str, tls_mode: str, guard: CloneGuard | None = None
+) -> bool:
     """Run the clone, and return whether the recipient restarts by itself."""
     tls = {"preferred": "", "disabled": " REQUIRE NO SSL"}.get(tls_mode, " REQUIRE SSL")
     statement = (
@@ -310,10 +317,10 @@ def _copy(recipient: DbaSession, donor: Address, user: str, password: str, tls_m
         return True
 
     recipient.run(f"SET GLOBAL clone_valid_donor_list = {quote(str(donor))}")
-    return recipient.perform(lambda: _run_clone(recipient, statement), show)
+    return recipient.perform(lambda: _run_clone(recipient, statement, guard), show)
 
 
-def _run_clone(recipient: DbaSession, statement: str) -> bool:
+def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) -> bool:
     # On a connection of its own, which the next run can end if this process is killed.
     cloner = DbaSession(recipient.login, recipient.address, job=Job.FILL)
     with contextlib.closing(cloner), ThreadPoolExecutor(1) as thread:
@@ -322,6 +329,9 @@ def _run_clone(recipient: DbaSession, statement: str) -> bool:
         try:
             while not wait([copy], _POLL_INTERVAL).done:
                 recipient.tick()
+                if guard is not None:
+                    with contextlib.suppress(ServerError):  # the clone itself reports a lost donor
+                        guard.check()
                 sizes = "SELECT SUM(DATA), SUM(ESTIMATE) FROM performance_schema.clone_progress"
                 done, total = (int(size or 0) for size in recipient.query(sizes)[0])
                 if total:

@@ -18,6 +18,7 @@ from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.fill import SqlDump
+from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.history import History, check_history, describe_unproven
 from kingbus_node.jobs.copies.journal import unfinished_command
 from kingbus_node.jobs.copies.skipped import refuse_if_skipped
@@ -109,11 +110,17 @@ class StreamedDump:
     """A dump of the donor, which starts when its first chunk is read."""
 
     def __init__(
-        self, donor: DbaSession, cluster: ClusterView, *, by_position: bool = False, connections: int = 0
+        self, donor: DbaSession, cluster: ClusterView, options: FillOptions, *, by_position: bool = False
     ) -> None:
         """Check the server and the account. Raises OperationError and ServerError."""
         self._donor, self._cluster = donor, cluster
-        self._dump = Dump(donor.login, donor.address, by_position=by_position, connections=connections)
+        self._dump = Dump(
+            donor.login,
+            donor.address,
+            by_position=by_position,
+            connections=options.connections,
+            max_blocking_time=options.max_blocking_time,
+        )
         self.at = FilePosition("<file of the dump>", 0) if by_position else None
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
         self.gtids: ExecutedSet | str = "<GTIDs of the dump>"

@@ -4,6 +4,7 @@
 2. The others take a snapshot each, and commits go on.
 3. Some of them are read for the dump, and the rest for the fingerprints, at the same time.
 4. Meanwhile and at the end, `dump_watch` checks that nothing in the dump has changed outside the snapshot.
+5. `blocking` stops the dump if its locks keep another session waiting.
 
 Providers refuse the global read lock of step 1. Then the snapshots count only if the position has stood still
 while they were taken, with no commit under way. A stopped replica does that by itself; on a source, table locks help.
@@ -27,7 +28,7 @@ from kingbus_node.binlog.table_names import TableName
 from kingbus_node.dbserver.busy_tables import BusyTables
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import has_prepared_xa
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import ContentionError, OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.managed_copy import ManagedCopy
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
@@ -44,9 +45,11 @@ from kingbus_node.dbserver.fingerprints.model import Fingerprint, Fingerprints, 
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.open_tables import await_flushable
+from kingbus_node.jobs.copies.blocking import DumpGuard, kept_locks_advice
 from kingbus_node.jobs.copies.dump_ranges import split_table
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.dump_watch import DumpWatch, find_binlog_obstacle
+from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
@@ -91,19 +94,24 @@ class _Obstacle(StrEnum):
     )
 
 
-class _SpoiltError(OperationError):
-    """A change outside the snapshot to something in the dump."""
-
-
 class Dump:
     """A dump of a whole server, which starts on entering the context. Raises OperationError and ServerError."""
 
-    def __init__(self, login: Login, address: Address, *, by_position: bool = False, connections: int = 0) -> None:
+    def __init__(
+        self,
+        login: Login,
+        address: Address,
+        *,
+        by_position: bool = False,
+        connections: int = 0,
+        max_blocking_time: float = MAX_BLOCKING_TIME,
+    ) -> None:
         """Check the server and the account. This locks nothing. `by_position`: GTIDs will not do.
         `connections`: how many read rows at once; 0 for the default.
         """
         self._connections = connections or DEFAULT_CONNECTIONS
-        self._by_position = by_position
+        self._by_position, self._max_blocking_time = by_position, max_blocking_time
+        self._lock_wait = max(1, int(min(_LOCK_WAIT, max_blocking_time)))
         self.position: FilePosition | None = None
         """With `by_position`, the snapshot's position in the server's own binlog."""
         self.fingerprints: Fingerprints | None = None
@@ -132,7 +140,7 @@ class Dump:
                 if (obstacle := self._open(count)) is None:
                     return self
                 if obstacle is not _Obstacle.BUSY or count == 1:
-                    raise OperationError(f"{self._address} {obstacle}")
+                    raise ContentionError(f"{self._address} {obstacle}")
                 count, why = 1, "its commits did not pause for long enough"
             except Disconnected as error:
                 if error.code not in _TOO_MANY or count == 1:
@@ -150,9 +158,15 @@ class Dump:
             self._sessions = [stack.enter_context(contextlib.closing(self._open_session())) for _ in range(sessions)]
             self._session = self._sessions[0]
             self._readers = stack.enter_context(contextlib.closing(Readers(self._sessions)))
+            held = [*self._snapshot.held.values(), *(session.held for session in self._sessions)]
+            self._guard = DumpGuard(
+                self._connect, self._address, self._grants, held, self._max_blocking_time, stays_connected=count > 1
+            )
+            self._guard.start()
+            stack.callback(self._guard.stop)
             self._watch = DumpWatch(connection, self._binlog_obstacle)
             connection.set_timeout(_IDLE_LIMIT)
-            connection.query(f"SET SESSION lock_wait_timeout = {_LOCK_WAIT}, wait_timeout = {_IDLE_LIMIT}")
+            connection.query(f"SET SESSION lock_wait_timeout = {self._lock_wait}, wait_timeout = {_IDLE_LIMIT}")
             # Commits wait for the listing of all objects only if DDL has left a doubt about the earlier list.
             obstacle = self._start(connection, list_names=False)
             if obstacle is None and not self._watch.names_stood_still(connection):
@@ -173,11 +187,16 @@ class Dump:
             script = DumpScript(self._session, self._open_session, self._managed, self._watch.names, split)
             yield from _in_chunks(self._watched(script), size)
             fingerprints = self._fingerprinting.result()
-        except _SpoiltError:
+        except ContentionError:
+            self._guard.check()  # the statement that it let through may have spoilt the dump since
             raise
         except (OperationError, QueryError):
+            self._guard.check()
             self._readers.close()  # their locks could keep the check waiting behind DDL
             self._check_unchanged(set(), is_last=True)  # DDL is the usual cause, and the better message
+            raise
+        except ServerError:
+            self._guard.check()
             raise
         self._check_unchanged(set(), is_last=True)
         for (database, table), expected in fingerprints.row_counts().items():
@@ -188,6 +207,8 @@ class Dump:
                 )
         self.fingerprints, self.omissions = fingerprints, script.omissions
         self.warnings += script.warnings
+        if self._session.held.keeps_locks and self._managed is None:  # a provider does not grant the privilege
+            self.warnings.append(kept_locks_advice(self._session.dialect.skip_binlog_privilege, self._grants))
 
     def _watched(self, script: DumpScript) -> Iterator[bytes]:
         """Yield the SQL, and wait for the fingerprints. Raise as soon as the dump cannot succeed, not hours later."""
@@ -195,12 +216,13 @@ class Dump:
         def pieces() -> Iterator[bytes]:
             yield from self._readers.run(script.pieces(self.gtids, self.position))
             for session in self._sessions:
-                session.query("ROLLBACK")  # for the locks that `release_tables` cannot give up
+                session.end()
             while not wait([self._fingerprinting], _RETRY_DELAY).done:
                 yield b""
 
         checked = time.monotonic()
         for piece in pieces():
+            self._guard.check()
             if self._fingerprinting.done():
                 self._fingerprinting.result()
             if time.monotonic() - checked >= _WATCH_INTERVAL:
@@ -234,7 +256,7 @@ class Dump:
                 return
         if change := self._watch.find_change(connect, finished, is_last=is_last):
             advice = "" if self._by_position else ", or use a replica whose replication is stopped"
-            raise _SpoiltError(
+            raise ContentionError(
                 f"the dump of {self._address} may not match its {'position' if self._by_position else 'GTIDs'}, "
                 f"because meanwhile {change}. Try again{advice}"
             )
@@ -285,7 +307,7 @@ class Dump:
         if waits_for_readers and (use := await_flushable(connection, _FLUSHABLE_WAIT)):
             if read_provider(connection) or not self._grants.has("RELOAD"):  # it is likely to be refused anyway
                 return False
-            raise OperationError(
+            raise ContentionError(
                 f"a long statement or a lock on {use} kept the dump of {self._address} from starting for "
                 f"{_FLUSHABLE_WAIT:g} s. Try again when it has ended (see SHOW PROCESSLIST), or use a replica"
             )
@@ -297,9 +319,9 @@ class Dump:
             if error.code != ER.LOCK_WAIT_TIMEOUT:
                 raise
             harm = ", and others may be unable to use its tables until it ends" if waits_for_readers else ""
-            raise OperationError(
-                f"a long statement on {self._address} kept the dump from starting for {_LOCK_WAIT} s{harm}. Wait for "
-                "it or KILL it (see SHOW PROCESSLIST) and try again, or use a replica"
+            raise ContentionError(
+                f"a long statement on {self._address} kept the dump from starting for {self._lock_wait} s{harm}. Wait "
+                "for it or KILL it (see SHOW PROCESSLIST) and try again, or use a replica"
             ) from error
         return True
 
@@ -308,7 +330,7 @@ class Dump:
         self._managed = self._managed or ManagedCopy()
         # DDL is counted when it starts, so the check at the end of the dump would miss one that is running already.
         if sessions := read_ddl_sessions(connection):
-            raise OperationError(
+            raise ContentionError(
                 f"DDL on {self._address}, in connection {sessions[0]}, kept the dump from starting. Try again when it "
                 "has ended (see SHOW PROCESSLIST)"
             )

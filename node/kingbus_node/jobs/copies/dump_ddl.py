@@ -57,8 +57,8 @@ def _spoils(parser: ChangeParser, names: ObjectNames, finished: Container[TableN
     return True
 
 
-def abridge(statement: Statement) -> str:
+def abridge(statement: str) -> str:
     """Return the start of a statement on one line, up to its first string, which may be a password."""
-    text = " ".join(statement.text.split())
+    text = " ".join(statement.split())
     start = re.split("['\"]", text[:_SHOWN])[0]
     return text if start == text else f"{start}…"

@@ -126,7 +126,7 @@ class DumpWatch:
                         self._last_counts, self._binlog_due = counts, time.monotonic() + _REREAD
                         for statement in read_logged_statements(connection, self._position, end):
                             if spoils_dump(statement, self.names, self.finished):
-                                return f"this statement was run: {abridge(statement)}"
+                                return f"this statement was run: {abridge(statement.text)}"
             except (ServerError, BinlogError) as error:
                 problem = str(error) or problem
                 if not isinstance(error, Disconnected):

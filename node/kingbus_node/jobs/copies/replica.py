@@ -262,14 +262,16 @@ class NewReplica:
         session.run(FillReport().statement())
         plan = replace(plan, own_persisted=journal.replaced_by_mark(session))
         try:
-            clone(donor, session, record.command, self._options.listen)
+            clone(
+                donor, session, record.command, self._options.listen, max_blocking_time=self._options.max_blocking_time
+            )
         except CloneFailedError as error:
             if self._options.method == "clone" or self._options.backup:
                 raise
             if isinstance(donor, StoredClone):
                 return self._plan_dump_instead(plan, error, stack)
             donor.reconnect(donor.login)  # it may have been idle for too long
-            dump = StreamedDump(donor, self._cluster, connections=self._options.connections)
+            dump = StreamedDump(donor, self._cluster, self._options)
             return replace(plan, dump=dump, why_not_clone=str(error))
         if isinstance(donor, StoredClone):
             if problem := session.after_changes(lambda: bounds_problem(donor.backup, session, self._cluster.state)):

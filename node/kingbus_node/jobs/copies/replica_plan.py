@@ -127,7 +127,7 @@ def plan_replica(
 
     def plan_dump(why_not_clone: str) -> ReplicaPlan:
         find_client(session)
-        streamed = StreamedDump(donor, cluster, by_position=at is not None, connections=options.connections)
+        streamed = StreamedDump(donor, cluster, options, by_position=at is not None)
         return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
 
     if options.method == "dump":

@@ -192,14 +192,15 @@ class DumpScript:
     def _table(self, database: str, name: str) -> Iterator[bytes | Read]:
         with _reading(database, name):
             table = read_table(self._session, database, name)
+            self._session.held.current = table.full_name
             statement = self._definitions.statement(table)
+            self._session.release_tables()  # the output may stall at the next statement
             if is_provider_object(database, name):
                 statement = statement.replace(f"\n){_SYSTEM_TABLESPACE}", "\n)", 1)
             comment = f"\n--\n-- Table structure for table {' '.join(quote_name(name).splitlines())}\n--\n\n"
             yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n{statement};\n")
             if table.columns:
                 yield from self._rows(table, zone_condition(table, statement))
-            self._session.release_tables()
 
     def _rows(self, table: Table, condition: str) -> Iterator[bytes | Read]:
         name, before, after = quote_name(table.name), "", ""
@@ -211,6 +212,7 @@ class DumpScript:
                 before, after = "BEGIN;\n", "COMMIT;\n"
             if not self._updates_statistics or table.definition.option("stats_auto_recalc") == ["0"]:
                 after += f"ANALYZE TABLE {name};\n"
+        self._session.held.current = table.full_name
         writer = RowWriter(self._session, table)
         self._session.release_tables()
         yield to_bytes(before)
@@ -223,6 +225,7 @@ class DumpScript:
     ) -> Iterator[bytes | None]:
         name, writer = (table.database, table.name), whole.part(session, keys)
         with _reading(*name):
+            session.held.current = table.full_name
             yield from writer.statements(condition)
             session.release_tables()
         with self._counting:

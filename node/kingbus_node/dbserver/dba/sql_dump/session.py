@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.client.raw_result import RawResult
 from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT
-from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.held_tables import HeldTables
 from kingbus_node.dbserver.queries import Queries, Row
 
 UTC: Final = "+00:00"
@@ -51,9 +50,7 @@ class DumpSession(Queries):
                 f"max_session_mem_used = {2**63 - 1}, max_recursive_iterations = 100000, "
                 "system_versioning_asof = DEFAULT"
             )
-            # Only then can `release_tables` work on a server with a binlog. The documented privileges do not allow it.
-            with contextlib.suppress(QueryError):
-                self.query("SET SESSION sql_log_bin = 0")
+        self.held = HeldTables(self)
         if dialect.generates_primary_keys:
             self.query("SET SESSION show_gipk_in_create_table_and_information_schema = ON")
         self.server_offset = int(self.value("SELECT TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), NOW())"))
@@ -63,13 +60,19 @@ class DumpSession(Queries):
 
     def begin(self) -> None:
         """Take the snapshot, in place of any earlier one."""
-        self.query("ROLLBACK")  # at a commit, MariaDB would log the savepoint
+        self.end()
         self.query("START TRANSACTION WITH CONSISTENT SNAPSHOT")
         self.query("SAVEPOINT no_locks")
+
+    def end(self) -> None:
+        """Give up the snapshot, with the locks that `release_tables` could not release."""
+        self.query("ROLLBACK")  # at a commit, MariaDB would log the savepoint
+        self.held.note_end()
 
     def release_tables(self) -> None:
         """Give up the metadata locks of the tables that were read, behind which DDL would stall the applications."""
         self.query("ROLLBACK TO SAVEPOINT no_locks")
+        self.held.note_release()
 
     def set_time_zone(self, offset: str) -> None:
         self.query(f"SET SESSION time_zone = '{offset}'")

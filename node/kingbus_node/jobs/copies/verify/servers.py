@@ -95,8 +95,7 @@ class Servers:
 
     def _open_side(self, server: Server, cleanup: ExitStack) -> Side:
         snapshot = cleanup.enter_context(Snapshot(server.connect, tick=lambda *_: self.tick()))
-        may_log = snapshot.value("SELECT @@GLOBAL.log_bin AND @@SESSION.sql_log_bin") == "1"
-        keeps_locks = may_log and snapshot.dialect.keeps_locks_after_savepoint
+        keeps_locks = any(held.keeps_locks for held in snapshot.held.values())
         return Side(server, snapshot, server.identity.key == self.source.identity.key, keeps_locks)
 
     def pause(self, seconds: float) -> None:

@@ -42,7 +42,8 @@ def choose_server(context: JobContext, check: Callable[[Address, Login], object]
     replicas = [replica for replica in status.replicas if replica.connected and replica.tables is None]
     reported = {Address(Address.parse(one.host).host, one.report_port) for one in replicas if one.report_port}
     # A candidate's configured address may work where the one that the nodes see does not, as behind NAT or with TLS.
-    candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role == "candidate"]
+    # A former source keeps that role after it has rejoined, and is a candidate like the others.
+    candidates = [Address.parse(one.server, MYSQL_PORT) for one in status.servers if one.role != "source"]
     known = {found for candidate in candidates for found in resolve(candidate)}
     others = [address for address in reported if address not in candidates and known.isdisjoint(resolve(address))]
     for address in [*sorted(others, key=str), *candidates]:

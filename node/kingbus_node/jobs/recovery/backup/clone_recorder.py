@@ -10,12 +10,13 @@ from typing import Final
 
 from kingbus_node.archive.backups import PART_BYTES
 from kingbus_node.dbserver.client.framing import Buffers
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import ContentionError, OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.errors import Disconnected, ServerError
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
 from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.copies.blocking import CloneGuard
 from kingbus_node.jobs.copies.donor_profile import DonorProfile
 from kingbus_node.jobs.copies.stored_clone import first_part
 from kingbus_node.jobs.recovery.backup.clone_checks import MAX_BUFFER
@@ -88,18 +89,28 @@ class _Link:
 class CloneRecorder:
     """One clone of a server. A thread ends it on the server as soon as it could do harm there."""
 
-    def __init__(self, login: Login, address: Address, max_rate: int) -> None:
+    def __init__(self, login: Login, address: Address, max_rate: int, max_blocking_time: float) -> None:
         """`max_rate`: bytes a second, or 0 for no limit."""
         self._login, self._address, self._max_rate = login, address, max_rate
         self._stage, self._file_bytes = Stage.INIT, 0
         self._held_since: float | None = None  # while a part waits for the store
         self._is_complete, self._ended = False, threading.Event()
-        self._problem = ""
+        self._max_blocking_time = max_blocking_time
+        self._error: OperationError | None = None
 
     def check(self) -> None:
         """Raise OperationError if the clone was ended to protect the server."""
-        if self._problem:
-            raise OperationError(f"the clone of {self._address} was stopped, because {self._problem}")
+        if self._error is not None:
+            raise self._error
+
+    def _lost(self, error: Disconnected) -> ContentionError:
+        return ContentionError(
+            f"the clone of {self._address} failed: {error}. The server may have stopped, or a failover may have fenced "
+            "it. Check `kingbus status`, and try again"
+        )
+
+    def _stopped(self, problem: str) -> OperationError:
+        return OperationError(f"the clone of {self._address} was stopped, because {problem}")
 
     @contextlib.contextmanager
     def recording(
@@ -126,6 +137,8 @@ class CloneRecorder:
                 yield parts()
             except (MySQLError, ServerError) as error:
                 self.check()
+                if isinstance(error, Disconnected):
+                    raise self._lost(error) from error
                 raise OperationError(f"the clone of {self._address} failed: {error}") from error
             finally:
                 self._ended.set()
@@ -173,29 +186,35 @@ class CloneRecorder:
 
     def _guard(self, server: Queries, connection_id: int) -> None:
         try:
-            self._problem = self._watch(server)
+            self._watch(server)
+        except OperationError as error:
+            self._error = error
+        except Disconnected as error:
+            self._error = self._lost(error)
         except ServerError as error:
-            self._problem = f"the connection that watches its redo log failed: {error}"
+            self._error = self._stopped(f"the connection that watches its redo log failed: {error}")
         if not self._is_complete:
             # After a mere disconnect, the donor would keep its redo log for minutes, for the recipient to resume.
             with contextlib.suppress(ServerError):
                 server.query(f"KILL {connection_id}")
 
-    def _watch(self, server: Queries) -> str:
-        """Return why the clone must stop, or '' once it has ended."""
-        kept_from = _redo_written(server)
+    def _watch(self, server: Queries) -> None:
+        """Return once the clone has ended, or raise OperationError if it must stop."""
+        kept_from, guard = _redo_written(server), CloneGuard(server, self._address, self._max_blocking_time)
         while not self._ended.wait(_WATCH_INTERVAL):
+            guard.check()
             if (since := self._held_since) is not None and time.monotonic() - since > MAX_STALL:
-                return f"the archive's store took no data for {MAX_STALL:g} s. Check the store, and try again"
+                raise self._stopped(
+                    f"the archive's store took no data for {MAX_STALL:g} s. Check the store, and try again"
+                )
             written, limit = _redo_written(server), max(MAX_REDO, int(self._file_bytes * REDO_SHARE))
             if self._stage is not Stage.PAGES:
                 kept_from = written
             elif written - kept_from > limit:
-                return (
+                raise self._stopped(
                     f"the server had to keep more than {limit >> 20} MiB of redo log for it. Try again at a quieter "
                     "time, or with a faster store"
                 )
-        return ""
 
 
 def _redo_written(server: Queries) -> int:

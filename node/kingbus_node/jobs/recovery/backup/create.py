@@ -21,7 +21,7 @@ from kingbus_node.archive.ranges import end_state
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.filtered_replicas import find_doubt, find_filtered
 from kingbus_node.dbserver.comparison.compare import compare
-from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.errors import ContentionError, OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job, check_privileges
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -40,6 +40,7 @@ from kingbus_node.jobs.copies.cluster import log_state
 from kingbus_node.jobs.copies.donor_profile import read_profile
 from kingbus_node.jobs.copies.dump import Dump
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
+from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.history import History, check_archive_history, describe_unproven
 from kingbus_node.jobs.copies.loading.outline import DumpOutline
 from kingbus_node.jobs.copies.skipped import refuse_if_skipped
@@ -54,6 +55,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.units import format_duration
 
 
 class _Moment(NamedTuple):
@@ -80,6 +82,9 @@ class BackupRequest:
     connections: int = 0  # that read the rows of a dump; 0 for the default
     clone: bool = False  # record a clone instead of a dump
     max_rate: int = 0  # bytes a second at which a clone's files are read; 0 for no limit
+    max_blocking_time: float = MAX_BLOCKING_TIME
+    retries: int = 0  # further attempts after a `ContentionError`
+    retry_delay: float = 0.0  # seconds before each
 
     @property
     def kind(self) -> BackupKind:
@@ -111,6 +116,18 @@ def create_backup(
     """Store a backup. `progress` gets the server, and the bytes read so far. Raises OperationError, ConfigError,
     ServerError, StoreError or OSError, and then leaves no backup.
     """
+    for _ in range(request.retries):
+        try:
+            return _attempt_backup(context, request, progress)
+        except ContentionError as error:
+            context.observer.note(f"The backup starts again in {format_duration(request.retry_delay)}: {error}")
+            context.observer.check_interrupt(request.retry_delay)
+    return _attempt_backup(context, request, progress)
+
+
+def _attempt_backup(
+    context: JobContext, request: BackupRequest, progress: Callable[[Address, int], None]
+) -> BackupResult:
     login, catalog, kind = context.login, await_archive(context, request.server), request.kind
     # A backup of a named server needs no cluster.
     client = context.client if request.server is None or context.client.url != DEFAULT_URL else None
@@ -133,10 +150,10 @@ def create_backup(
     if request.command is not None:
         running = _command(request.command, login, address)
     elif kind is BackupKind.CLONE:
-        recorder = CloneRecorder(login, address, request.max_rate)
+        recorder = CloneRecorder(login, address, request.max_rate, request.max_blocking_time)
         running = _clone(catalog, recorder, login, address, encrypted=is_encrypted)
     else:
-        running = _dump(catalog, end, login, address, request.connections, outline)
+        running = _dump(catalog, end, login, address, request, outline)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
     with outlasting_outages(catalog.bucket, tick), _deleted_on_failure(store, backup_id):
         with running as output:
@@ -310,9 +327,15 @@ def _read_clock(server: Queries) -> float:
 
 @contextlib.contextmanager
 def _dump(
-    catalog: ArchiveCatalog, end: LogState, login: Login, address: Address, connections: int, outline: DumpOutline
+    catalog: ArchiveCatalog, end: LogState, login: Login, address: Address, request: BackupRequest, outline: DumpOutline
 ) -> Iterator[_Running]:
-    with Dump(login, address, by_position=end.metadata.by_position, connections=connections) as dump:
+    with Dump(
+        login,
+        address,
+        by_position=end.metadata.by_position,
+        connections=request.connections,
+        max_blocking_time=request.max_blocking_time,
+    ) as dump:
         with contextlib.closing(login.connect(address)) as connection:
             moment = _Moment(dump.gtids, _read_clock(connection))
         anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)

@@ -27,7 +27,6 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.recovery.backup.bisection import last_object
 from kingbus_node.jobs.recovery.backup.schedule import find_archive
 from kingbus_node.retention.disconnected_replicas import MARGIN
 from kingbus_node.store.errors import StoreError
@@ -150,7 +149,7 @@ def _is_at_or_before(state: LogState, position: FilePosition) -> bool:
 
 def _need_where(catalog: ArchiveCatalog, who: str, has: Callable[[LogState], bool], low: int, high: int) -> _Need:
     """Return the file in which the last object begins, among the entries `low` to `high`, whose past `who` has."""
-    found = last_object(catalog, lambda obj: has(LogState.from_json(obj.snapshot)), low, high)
+    found = catalog.last_object(lambda obj: has(LogState.from_json(obj.snapshot)), low, high)
     file = None if found is None else LogState.from_json(found.snapshot).file
     return _Need(who) if file is None else _Need(who, file.name, file.start_index)
 

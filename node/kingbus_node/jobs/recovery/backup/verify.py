@@ -13,7 +13,6 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, list_backups
 from kingbus_node.archive.verify import Verification, format_time
-from kingbus_node.jobs.recovery.backup.bisection import last_object
 from kingbus_node.store.state import LogState
 
 
@@ -49,12 +48,12 @@ def _first_entry(catalog: ArchiveCatalog, since: float) -> int:
         return latest < 1000 * since if latest else None
 
     newest = catalog.newest()
-    earlier = None if newest is None else last_object(catalog, has_arrived, 1, newest.last)
+    earlier = None if newest is None else catalog.last_object(has_arrived, 1, newest.last)
     if earlier is None:
         return 1
     file = LogState.from_json((catalog.readable(earlier.last + 1) or earlier).snapshot).file
     start = 1 if file is None else file.start_index
-    holder = catalog.readable(start) or last_object(catalog, lambda _: True, 1, start)  # a gap there must show
+    holder = catalog.readable(start) or catalog.last_object(lambda _: True, 1, start)  # a gap there must show
     return 1 if holder is None else holder.first
 
 

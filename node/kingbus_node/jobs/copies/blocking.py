@@ -1,0 +1,187 @@
+"""Stops a dump or a clone that keeps another session waiting for too long, and names that session.
+
+MySQL shows in the process list who waits for a clone. Nothing like that exists for a dump on every server and for every
+account. But a request that waits for the dump's lock on a table also blocks new readers, so the guard tries to read the
+tables that the dump holds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+from pymysql.constants import ER
+
+from kingbus_node.dbserver.client.connection import QUERY_TIMEOUT, ServerConnection
+from kingbus_node.dbserver.dba.errors import ContentionError
+from kingbus_node.dbserver.dialect import LONGEST_TIMEOUT
+from kingbus_node.dbserver.errors import QueryError, ServerError
+from kingbus_node.dbserver.facts.grants import Grants
+from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
+from kingbus_node.dbserver.facts.variables import read_variables
+from kingbus_node.dbserver.held_tables import HeldTables
+from kingbus_node.dbserver.queries import Queries
+from kingbus_node.jobs.copies.dump_ddl import abridge
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.threads import Background
+
+_INTERVAL: Final = 0.5  # seconds
+_REST: Final = 5  # times as long as a check that found nothing took, before the next one
+_PROBED_AT_ONCE: Final = 50  # tables
+_KEPT_SHARE: Final = 0.2  # of the limit, for a lock that lasts until the dump ends: waiting for that rarely helps
+_FOR_TABLE: Final = "Waiting for table"  # a metadata lock, a flush or a table-level lock
+_ADVICE: Final = "Try again when that statement has finished, or allow a longer wait with --max-blocking-time"
+
+
+def _gave_way(copy: str, blocked: str, seconds: float, advice: str = _ADVICE) -> ContentionError:
+    return ContentionError(f"{copy} was stopped, because it blocked {blocked} for more than {seconds:g} s. {advice}")
+
+
+def _describe(session: ServerSession) -> str:
+    client = "@".join(filter(None, (session.user, session.host)))
+    return f"session {session.id} of {client} ({abridge(session.statement) or session.state})"
+
+
+class CloneGuard:
+    """Times the sessions that wait for a clone on its donor. The account needs PROCESS. Methods raise ServerError."""
+
+    def __init__(self, donor: Queries, address: Address, limit: float) -> None:
+        self._donor, self._address, self._limit = donor, address, limit
+        self._states: tuple[str, ...] = ("Waiting for clone",)
+        if read_variables(donor, ["clone_block_ddl"]).get("clone_block_ddl") != "OFF":  # 8.0.27 added the setting
+            self._states += ("Waiting for backup lock",)
+        self._since: dict[tuple[int, str], float] = {}
+
+    def check(self) -> None:
+        """Raise ContentionError if the caller must end the clone. Call this at least once a second."""
+        waiting = {
+            (one.id, one.statement): one
+            for one in read_sessions(self._donor)
+            if one.state.startswith(self._states) and one.command != "clone"
+        }
+        now = time.monotonic()  # the server's own time is that of the whole statement
+        self._since = {key: self._since.get(key, now) for key in waiting}
+        for key, since in self._since.items():
+            if now - since >= self._limit:
+                raise _gave_way(f"the clone of {self._address}", _describe(waiting[key]), self._limit)
+
+
+class DumpGuard(Background):
+    """Kills a dump's sessions if they block others. It has a thread, because the dump may be stuck in its output."""
+
+    def __init__(
+        self,
+        connect: Callable[[], ServerConnection],
+        address: Address,
+        grants: Grants,
+        sessions: Sequence[HeldTables],
+        limit: float,
+        *,
+        stays_connected: bool,
+    ) -> None:
+        """`stays_connected` reserves a connection: blocked clients may use up all others. Raises ServerError."""
+        super().__init__("dump-guard", stop_timeout=2.0)
+        self._connect, self._address, self._grants = connect, address, grants
+        self._sessions, self._limit, self._stays_connected = sessions, limit, stays_connected
+        self._since: dict[str, float] = {}  # for each table that is blocked
+        self._error: ContentionError | None = None
+        self._server = self._open() if stays_connected else None
+
+    def check(self) -> None:
+        """Raise ContentionError if the dump was stopped."""
+        if self._error is not None:
+            raise self._error
+
+    def _open(self) -> ServerConnection:
+        with contextlib.ExitStack() as stack:
+            server = stack.enter_context(contextlib.closing(self._connect()))
+            server.set_timeout(QUERY_TIMEOUT)
+            least = 0 if server.dialect.is_mariadb else 1
+            server.query(f"SET SESSION autocommit = 1, lock_wait_timeout = {least}, wait_timeout = {LONGEST_TIMEOUT}")
+            stack.pop_all()
+        return server
+
+    def _disconnect(self) -> None:
+        if self._server is not None:
+            self._server.close()
+            self._server = None
+
+    def _run(self) -> None:
+        pause = _INTERVAL
+        while not self._stopping.wait(pause):
+            pause = _INTERVAL
+            if not any(held.current or held.kept for held in self._sessions):
+                self._since = {}
+                continue
+            try:
+                self._server = self._server or self._open()
+                began = time.monotonic()
+                self._inspect(self._server)
+                if not self._since:
+                    pause = max(_INTERVAL, min((time.monotonic() - began) * _REST, self._limit))
+            except ServerError:
+                self._disconnect()  # the next turn connects again
+            if not self._stays_connected:
+                self._disconnect()
+        self._disconnect()
+
+    def _inspect(self, server: Queries) -> None:
+        began = time.monotonic()
+        others = {(one.id, one.host): one for one in read_sessions(server)}
+        own = {held: others.pop(held.session) for held in self._sessions if held.session in others}
+        waiters = [one for one in others.values() if one.state.startswith(_FOR_TABLE)]
+        if self._grants.has("PROCESS") and not waiters:
+            self._since = {}
+            return
+        kept = set[str]().union(*(held.kept.copy() for held in own))
+        read = {held.current for held, one in own.items() if held.current and not one.state.startswith(_FOR_TABLE)}
+        tables = kept | read
+        blocked = _find_blocked(server, tables & self._since.keys()) or _find_blocked(server, tables)
+        earlier, self._since = self._since, {table: self._since.get(table, began) for table in blocked}
+        for table in earlier.keys() & blocked:
+            limit = self._limit * _KEPT_SHARE if table in kept else self._limit
+            if time.monotonic() - earlier[table] >= limit:
+                self._error = self._explain(server, table, waiters, limit, is_kept=table in kept)
+                for one in own.values():
+                    with contextlib.suppress(QueryError):  # it has just ended
+                        server.query(f"KILL {one.id}")
+                return
+
+    def _explain(
+        self, server: Queries, table: str, waiters: Sequence[ServerSession], limit: float, *, is_kept: bool
+    ) -> ContentionError:
+        name = table.rpartition("`.`")[2][:-1].lower()
+        # The others queue behind the first. It may use the table without naming it, as DROP DATABASE does.
+        first = max(waiters, key=lambda one: (name in one.statement.lower(), one.seconds), default=None)
+        advice = _ADVICE
+        if is_kept:
+            advice += f". {kept_locks_advice(server.dialect.skip_binlog_privilege, self._grants)}"
+        elif not self._grants.has("PROCESS"):
+            advice += ". With the PROCESS privilege, this message would name the session"
+        blocked = f"{'another session' if first is None else _describe(first)} on the table {table}"
+        return _gave_way(f"the dump of {self._address}", blocked, limit, advice)
+
+
+def kept_locks_advice(privilege: str, grants: Grants) -> str:
+    """Return the remedy for an account that cannot release its locks, because it lacks the `privilege`."""
+    return (
+        f"Without {privilege}, a dump of MariaDB keeps its metadata locks until it ends, so a TRUNCATE or LOCK TABLES "
+        f"can stop it. As an administrator, run on the source: {grants.statement([privilege, 'PROCESS'])};"
+    )
+
+
+def _find_blocked(server: Queries, tables: Collection[str]) -> list[str]:
+    """Return the tables that a new reader would have to wait for."""
+    names, blocked = sorted(tables), []
+    for start in range(0, len(names), _PROBED_AT_ONCE):
+        batch = names[start : start + _PROBED_AT_ONCE]
+        try:
+            server.query(" UNION ALL ".join(f"(SELECT 1 FROM {table} LIMIT 0)" for table in batch))
+        except QueryError as error:
+            if len(batch) > 1:
+                blocked += [table for table in batch if _find_blocked(server, [table])]
+            elif error.code == ER.LOCK_WAIT_TIMEOUT:
+                blocked += batch
+    return blocked
