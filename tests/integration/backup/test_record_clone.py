@@ -5,8 +5,12 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import signal
 import socket
 import ssl
+import subprocess
+import sys
+from pathlib import Path
 
 import pymysql
 import pytest
@@ -249,6 +253,34 @@ def test_clone_gives_way_to_an_index_build_and_is_retried(site: Site) -> None:
     assert result.exit_code == 0, result.output
     assert "(ALTER TABLE shop.t ADD INDEX prefix (data(4))) for more than 1 s" in result.stderr
     assert site.store.ids() == [*before, json.loads(result.stdout)["id"]]
+
+
+KILLED_BACKUP = """
+import os, signal
+from support.servers.clone_stages import at_end_of, clone
+from kingbus_node.cli import main
+with at_end_of(clone.Stage.PAGES, lambda: os.kill(os.getpid(), signal.SIGKILL)):
+    main()
+"""
+
+
+def test_backup_ends_the_clone_of_a_killed_backup_but_not_of_a_running_one(site: Site) -> None:
+    site.login.write_text("[client]\nuser=backup\n")
+    command = [sys.executable, "-c", KILLED_BACKUP, "backup", "create", "--method=clone", f"--config={site.config}"]
+    command += [f"--from=127.0.0.1:{site.source.port}", f"--defaults-file={site.login}"]
+    others = []
+
+    def run_other() -> None:
+        others.append(
+            subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, timeout=120, check=False)
+        )
+
+    run_other()
+    assert (others[0].returncode, site.is_cloning()) == (-signal.SIGKILL, True), others[0].stderr
+    with at_end_of(clone.Stage.PAGES, run_other):
+        site.created()
+    assert b"Too many concurrent clone operations" in others[1].stderr
+    site.wait_clone_ended()
 
 
 def test_upper_bound_has_the_gtids_that_are_being_committed(site: Site) -> None:

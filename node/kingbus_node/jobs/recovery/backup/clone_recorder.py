@@ -19,6 +19,7 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.blocking import CloneGuard
 from kingbus_node.jobs.copies.donor_profile import DonorProfile
 from kingbus_node.jobs.copies.stored_clone import first_part
+from kingbus_node.jobs.recovery.backup.abandoned_clone import replace_abandoned_clone
 from kingbus_node.jobs.recovery.backup.clone_checks import MAX_BUFFER
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.threads import in_thread
@@ -38,12 +39,15 @@ _SMALL_PACKET: Final = 1 << 16
 class _Link:
     """A connection that speaks the clone protocol. Methods raise ServerError and MySQLError."""
 
-    def __init__(self, login: Login, address: Address) -> None:
+    def __init__(self, login: Login, address: Address, watcher: Queries | None = None) -> None:
+        """Only the link that carries the data has a `watcher`."""
         self._address = address
         with contextlib.closing(login.connect(address)) as connection:
             connection.query(f"SET SESSION net_write_timeout = {2 * MAX_STALL + 1:.0f}, wait_timeout = {_SILENCE}")
             self.id = int(connection.required_value("SELECT CONNECTION_ID()"))
             self.identity = read_identity(connection)
+            if watcher is not None and read_identity(watcher) == self.identity:
+                replace_abandoned_clone(watcher, connection)
             connection.execute(clone.COM_CLONE)
             self._socket = connection.detach_socket()
         self._socket.settimeout(_SILENCE)
@@ -121,7 +125,7 @@ class CloneRecorder:
         """
         with (
             contextlib.closing(self._login.connect(self._address)) as server,
-            contextlib.closing(_Link(self._login, self._address)) as link,
+            contextlib.closing(_Link(self._login, self._address, server)) as link,
         ):
             if not identity == link.identity == read_identity(server):  # KILL must not hit another server's session
                 raise OperationError(f"{self._address} leads to several servers. Name one of them with --from")
