@@ -84,11 +84,16 @@ def fill_options(command: Callable[..., None]) -> Callable[..., None]:
             **{item.name: options.pop(item.name) for item in fields(FillOptions) if item.name in options}
         )
         if fill.donor is not None and fill.listen is not None:
-            raise click.UsageError("--listen serves a backup, so it excludes --from")
+            raise click.UsageError(
+                "--listen is only used to load a backup, so it excludes --from. Leave out one of them"
+            )
         if fill.donor is not None and (fill.backup or fill.archive):
             raise click.UsageError("--backup and --archive choose a backup, so they exclude --from")
         if fill.gtid_position is not None and fill.chooses_copy:
-            raise click.UsageError("--gtid-position keeps the server's data, so it excludes the choice of a copy")
+            raise click.UsageError(
+                "--gtid-position keeps the server's data, so it excludes the options that choose data to load, such "
+                "as --from and --backup"
+            )
         command(*arguments, fill=fill, **options)
 
     return all_of(*_OPTIONS)(wrapped)

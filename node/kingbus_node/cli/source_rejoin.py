@@ -40,7 +40,9 @@ EXIT_CANNOT_REWIND: Final = 3
 )
 @click.option("--yes", is_flag=True, help="With --rebuild, delete the server's data without asking for confirmation.")
 @discard_unlogged_option
-@click.option("--dry-run", is_flag=True, help="Run the checks and print the SQL, but change nothing.")
+@click.option(
+    "--dry-run", is_flag=True, help="With --rewind or --rebuild, run the checks and print the SQL, but change nothing."
+)
 @defaults_file_option
 @click.option(
     "--save-dir",

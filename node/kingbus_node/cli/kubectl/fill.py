@@ -59,7 +59,10 @@ class _Fill:
         if self._is_running and dry_run:  # that Job has passed the checks, and has locked the server
             return True
         if not (self._is_running or fill.donor or request.keeps_data or self._has_archive):
-            raise OperationError("the cluster has no archive, and so no backups", Reason.BACKUP)
+            raise OperationError(
+                "the cluster has no archive, and so no backups. To copy a running server instead, give --from",
+                Reason.BACKUP,
+            )
         options = {one.name: getattr(fill, one.name) or None for one in fields(fill)}
         options |= {"user": account.user, "node_ca": account.ca or None}
         options |= {"dry_run": dry_run, "only_check": request.only_checks}

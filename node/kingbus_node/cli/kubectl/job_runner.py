@@ -195,7 +195,10 @@ class JobRunner:
                     told.add(message)
                     print_error(f"Waiting for the Job's pod: {message}")
             if time.monotonic() > deadline:
-                raise CannotStartError(f"the Job's pod has not started in {_START_TIMEOUT:.0f} s")
+                raise CannotStartError(
+                    f"the Job's pod has not started in {_START_TIMEOUT:.0f} s. For the reason, see the pod's events "
+                    "with `kubectl describe pod`"
+                )
             time.sleep(_POLL_INTERVAL)
             if not (job := self._kubectl.get("job", self.name, "--ignore-not-found")):
                 raise click.ClickException(f"the Job {self.name} was stopped. Run the same command again")

@@ -157,8 +157,9 @@ class NewReplica:
             compare_with_donor(session, self._source_login, source, report, accept_differences=accepts)
         except CopyDiffersError as error:
             raise OperationError(
-                f"{session.address} differs from {source}: {summarize(error.differences)}. Start it on another copy, "
-                "or repair it, and run this again. With --accept-differences, it is no candidate and no donor",
+                f"{session.address} differs from {source}: {summarize(error.differences)}. Restore it from another "
+                "snapshot or backup, or repair it, and run this again. With --accept-differences, it stays a "
+                "replica, but is never promoted or copied",
                 Reason.DIFFERS,
             ) from error
         if report.proof is Proof.EQUAL:

@@ -166,7 +166,11 @@ def _plan_physical_copy(
         variables = session.variables()
         if cluster.was_source(read_identity(session)):
             name = session.dialect.identity_variable
-            raise not_empty_error(session, cluster, f"and a former source's {name}. If it is a copy, give it another")
+            raise not_empty_error(
+                session,
+                cluster,
+                f"and a former source's {name}. If it is a copy of that server, give it another {name}",
+            )
         refuse_taken_uuid(session, variables, cluster)
         position = check_physical_copy(session, cluster, options.gtid_position)
         server_id = choose_server_id(session, variables, cluster)

@@ -99,7 +99,11 @@ class SharedAccount:
         problem = f"{source.address} is too old to send the existing account {user} to its replicas"
         remedy = "run this again with a new name after --user"
         if missing and not self._log.may_skip_binlog:
-            raise OperationError(f"{problem}. Grant it {', '.join(missing)} yourself, or {remedy}", Reason.ACCOUNT)
+            raise OperationError(
+                f"{problem}. Grant it {', '.join(missing)} yourself, or {remedy}. Before you grant, check that "
+                "every replica has the account, because GRANT creates a missing one without a password",
+                Reason.ACCOUNT,
+            )
         if missing:
             self._statements = [UNLOGGED, *plan_accounts(source, [self._account], failover=False)[user]]
         if not members.all_have_account():

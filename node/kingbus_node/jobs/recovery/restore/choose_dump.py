@@ -46,8 +46,8 @@ def choose_dump(
     if wanted is not None and not is_backup_id(wanted):
         if restore.state.metadata.by_position:
             raise OperationError(
-                f"the source had no GTIDs at the target, so nothing proves that {wanted} is of the archive's history. "
-                "Use a backup that `kingbus backup create` took",
+                f"the source had no GTIDs at the target, so Kingbus cannot check that {wanted} matches the archived "
+                "binlogs. Use a backup that `kingbus backup create` took",
                 Reason.BACKUP,
             )
         file = DumpFile.inspect(Path(wanted), session.dialect.flavor, session.tick)
