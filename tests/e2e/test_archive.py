@@ -234,4 +234,10 @@ def test_undo_runs_as_a_job_for_a_spare_server_and_for_purged_binlogs(stage: San
     assert "nothing was changed" in plugin.run(*undo, *search, "--column=price", answer="n\n", code=1)[1]
     assert plugin.run(*undo, *search, "--column=price", "--yes")[0]["rows"] == 1
     assert list(source.sql("SELECT * FROM shop.prices")) == [(1, 5, 2)]
+
+    (backup,) = plugin.run("backup", "list", "-ojson")[0]["backups"]
+    delete = "backup", "delete", backup["id"], "-ojson"
+    assert f"`kubectl kingbus backup list -n {stage.namespace}" in plugin.run(*delete, "--yes", code=1)[1]
+    plugin.run(*delete, "--force", answer="y\n")
+    assert plugin.run("backup", "list", "-ojson")[0]["backups"] == []
     assert not plugin.leftovers()
