@@ -16,6 +16,7 @@ import yaml
 from click.testing import CliRunner, Result
 from support.commands import KINGBUS, kingbus, run
 from support.servers.archives import archive_status, restoring, verify_archive, wait_applied, wait_gtids_archived
+from support.servers.backup_accounts import create_backup_account
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.long_query import long_query
@@ -51,12 +52,13 @@ class Site:
             "CREATE TABLE shop.idle (id INT) ENGINE=MyISAM",
             "CREATE TABLE shop.scratch (id SERIAL, data LONGBLOB)",
         )
+        create_backup_account(self.source)
         (key := self.directory / "key").write_text("ab" * 32)
         archive = store.settings(url=f"s3://binlogs/backups-{release}", encryption={"key_file": str(key)})
         self.config = self.directory / "kingbus.yaml"
         self.config.write_text(yaml.safe_dump({"archive": archive}))
         self.login = self.directory / "my.cnf"
-        self.login.write_text("[client]\nuser=root\n")
+        self.login.write_text("[client]\nuser=backup\n")
         self.node = pool.node(self.source, {"archive": archive})
         wait_gtids_archived(self.source, self.node)
 
@@ -101,7 +103,7 @@ class Site:
         return result.stdout_bytes
 
     def dump(self) -> Dump:
-        return Dump(Login("root"), Address("127.0.0.1", self.source.port))
+        return Dump(Login("backup"), Address("127.0.0.1", self.source.port))
 
 
 @pytest.fixture(scope="module")
@@ -217,7 +219,7 @@ def test_prepared_xa_transaction_is_refused(site: Site, monkeypatch: pytest.Monk
 
 
 @EVERY_RELEASE
-def test_documented_privileges_suffice_and_fewer_are_refused(site: Site, tmp_path: Path, monkeypatch) -> None:
+def test_required_privileges_suffice_and_fewer_are_refused(site: Site, tmp_path: Path, monkeypatch) -> None:
     more = {"mysql-5.7": "REPLICATION CLIENT"}.get(site.release, "REPLICATION CLIENT, XA_RECOVER_ADMIN")
     more = "BINLOG MONITOR, SLAVE MONITOR" if site.source.flavor is Flavor.MARIADB else more
     site.source.sql(
@@ -263,7 +265,8 @@ def test_long_statement_fails_the_start_and_does_not_stall_writes(site: Site, mo
 def test_replica_is_dumped_at_its_position_unless_it_differs(site: Site, module_pool: Pool) -> None:
     is_mariadb = site.source.flavor is Flavor.MARIADB
     replica = module_pool.server(site.release, {"log-slave-updates": "OFF"})
-    assert "has no GTIDs" in site.refusal(server=replica)
+    (root := pool.directory / "root.cnf").write_text("[client]\nuser=root\n")  # the backup account has not arrived yet
+    assert "has no GTIDs" in site.refusal("--defaults-file", root, server=replica)
     replicate(replica, Upstream(site.node.port))
     wait_caught_up(site.source, replica)
     with counting(site.source) as offset:
@@ -320,8 +323,8 @@ def test_without_from_a_fitting_replica_is_chosen_or_else_the_source(
     assert_skipped("must not be copied")
     replica.sql("STOP REPLICA SQL_THREAD")
     assert_skipped("it is not replicating from the cluster")
-    replica.sql("SET sql_log_bin = 0", "DROP USER IF EXISTS root@'%', root@localhost, root@'127.0.0.1'")
-    assert_skipped("root")  # the login is refused
+    replica.sql("SET sql_log_bin = 0", "DROP USER backup")
+    assert_skipped("'backup'")  # the login is refused
     replica.kill()
 
 
