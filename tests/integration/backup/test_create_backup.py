@@ -265,7 +265,7 @@ def test_long_statement_fails_the_start_and_does_not_stall_writes(site: Site, mo
 def test_replica_is_dumped_at_its_position_unless_it_differs(site: Site, module_pool: Pool) -> None:
     is_mariadb = site.source.flavor is Flavor.MARIADB
     replica = module_pool.server(site.release, {"log-slave-updates": "OFF"})
-    (root := pool.directory / "root.cnf").write_text("[client]\nuser=root\n")  # the backup account has not arrived yet
+    (root := site.directory / "root.cnf").write_text("[client]\nuser=root\n")  # the backup account has not arrived yet
     assert "has no GTIDs" in site.refusal("--defaults-file", root, server=replica)
     replicate(replica, Upstream(site.node.port))
     wait_caught_up(site.source, replica)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from kingbus_node.dbserver.dba.login import Login
@@ -49,6 +49,13 @@ class DonorProfile:
     has_channels: bool
     administrators: Sequence[Administrator] = field(repr=False)
     event_ends: float | None = None  # the earliest `LAST_RUN` of an enabled event
+
+    def covers(self, later: DonorProfile) -> bool:
+        """Return whether a recipient that was checked against this profile can also restart on the `later` state. A
+        channel that has gone, as after a promotion, only makes those checks stricter than they need to be.
+        """
+        has_channels = self.has_channels or later.has_channels
+        return replace(later, administrators=self.administrators, has_channels=has_channels) == self
 
 
 def read_profile(donor: DbaSession) -> DonorProfile:

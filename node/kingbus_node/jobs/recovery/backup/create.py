@@ -359,8 +359,8 @@ def _clone(
             # Again, because a clone has the state of its end.
             check_donor(server.connection, address, archive_is_encrypted=bool(catalog.keys.newest))
             check_copyable(server, address, by_position=False)
-            if replace(read_profile(server), administrators=profile.administrators) != profile:
-                raise OperationError(
+            if not profile.covers(read_profile(server)):
+                raise ContentionError(
                     f"the plugins, settings, channels or scheduled events of {address} changed during the clone, so "
                     "a restore could not check its server first. Try again"
                 )
