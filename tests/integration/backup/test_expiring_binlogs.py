@@ -8,6 +8,7 @@ import os
 import pytest
 from compatibility.versions import BEFORE_CLONES, released_environment
 from support.servers.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
+from support.servers.backup_accounts import create_backup_account
 from support.servers.chain import SOURCE, Chain
 from support.servers.nodes import execute
 from unit.cli.runner import kingbus
@@ -24,6 +25,7 @@ from kingbus_node.demo.waiting import wait_until
 def test_node_takes_pruned_binlogs_for_expired(pool, tmp_path, monkeypatch, flavor, release):
     (bucket := tmp_path / "bucket").mkdir()
     (login := tmp_path / "my.cnf").write_text("[client]\nuser=root\n")
+    (backup_login := tmp_path / "backup.cnf").write_text("[client]\nuser=backup\n")
     archive = {"url": f"file://{bucket}", "interval": "100ms"}
     chain = Chain.start(pool, flavor, settings={"archive": archive, "storage": TINY_STORAGE})
     node, source, replica = chain.node, chain.source, chain.replica()
@@ -46,11 +48,12 @@ def test_node_takes_pruned_binlogs_for_expired(pool, tmp_path, monkeypatch, flav
             chain.wait_node()
             wait_archived(node)
 
+    create_backup_account(source)
     source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
     chain.converge(replica)
     replica.sql("STOP REPLICA")
     write(3)
-    backup = command("backup", "create", f"--from=127.0.0.1:{source.port}", f"--defaults-file={login}")["id"]
+    backup = command("backup", "create", f"--from=127.0.0.1:{source.port}", f"--defaults-file={backup_login}")["id"]
     write(2)
     wait_purged_locally(node)
     node.stop()

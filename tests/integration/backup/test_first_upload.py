@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from support.servers.archives import archive_status
+from support.servers.backup_accounts import create_backup_account
 from support.servers.nodes import NodeProcess
 from unit.cli.runner import kingbus
 
@@ -16,7 +17,9 @@ WAITING = "Waiting for the first upload"
 
 @pytest.fixture(scope="module")
 def source(module_pool):
-    return module_pool.server("mariadb-10.11")
+    server = module_pool.server("mariadb-10.11")
+    create_backup_account(server)
+    return server
 
 
 @pytest.fixture
@@ -28,7 +31,7 @@ def settings(tmp_path):
 @pytest.fixture
 def backup(source, tmp_path):
     """Return a function that runs a backup command for the source, with the kingbus.yaml of a directory."""
-    (tmp_path / "my.cnf").write_text("[client]\nuser=root\n")
+    (tmp_path / "my.cnf").write_text("[client]\nuser=backup\n")
     server = f"--from=127.0.0.1:{source.port}", f"--defaults-file={tmp_path}/my.cnf"
     return lambda directory, *words: kingbus("backup", *words, *server, f"--config={directory}/kingbus.yaml")
 

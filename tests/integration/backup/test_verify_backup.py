@@ -14,6 +14,7 @@ from click.testing import CliRunner, Result
 from support.commands import kingbus
 from support.servers.adding_replicas import Shop, address, reason_of
 from support.servers.archives import archive_status, wait_archived
+from support.servers.backup_accounts import create_backup_account
 from support.servers.chain import NO_GTIDS
 from support.servers.restoring_into import ArchivedSource
 
@@ -53,6 +54,9 @@ class Site(Shop):
         grant = "GRANT ALL ON *.* TO drill WITH GRANT OPTION"
         self.spare.sql("SET sql_log_bin = 0", "CREATE USER drill IDENTIFIED BY 'only here'", grant)
         self.spare_login.write_text('[client]\nuser=drill\npassword="only here"\n')
+        create_backup_account(self.source)
+        self.backup_login = self.directory / "backup.cnf"
+        self.backup_login.write_text("[client]\nuser=backup\n")
         self.store = BackupStore(Bucket(load_archive_config(self.config).archive), Keys())
 
     def archive(self) -> None:
@@ -67,7 +71,7 @@ class Site(Shop):
 
     def back_up(self, server: str = "") -> str:
         self.archive()
-        result = backup(self, "create", "--from", server or address(self.source), "-o", "json")
+        result = backup(self, "create", "--from", server or address(self.source), "-o", "json", login=self.backup_login)
         assert result.exit_code == 0, (result.exception, result.output)
         return json.loads(result.stdout)["id"]
 
