@@ -3,13 +3,15 @@
 These locks prove nothing, and need not all be granted: a writer that waits behind one commits nothing elsewhere either.
 The caller watches the position.
 
-No application's transaction can be rolled back as the victim of a deadlock, as it could if one session locked several
-tables. Each lock has a session of its own, and of the requests that make writers queue, only one waits at a time.
+If one session locked several tables, an application's transaction could be rolled back as the victim of a deadlock. So
+each lock has a session of its own, and of the requests that make writers queue, only one waits at a time.
 
 A table is "starved" if its transactions always overlap, so that LOCK TABLES READ is never granted. MariaDB then gets
-FLUSH TABLES WITH READ LOCK, which writers cannot overtake. On MySQL, that flush can hang beside open snapshots. LOCK
-TABLES WRITE is no way out: it extends along foreign keys and triggers, and deadlocks with any transaction that reads
-the table before it writes. So MySQL gets row locks that never wait, and a flush request that is never granted.
+FLUSH TABLES WITH READ LOCK, which writers cannot overtake. On MySQL, that flush can hang beside open snapshots. So
+MySQL gets row locks that never wait, and a flush request that is never granted.
+
+Those may not stop random updates of large tables. The last resort is LOCK TABLES WRITE, which can deadlock with a
+transaction that reads the table before it writes. It extends along foreign keys and triggers, so such tables get none.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from pymysql.constants import ER
 
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dba.databases import SYSTEM_SCHEMAS_SQL
-from kingbus_node.dbserver.dialect import quote_name, quote_table
+from kingbus_node.dbserver.dialect import quote, quote_name, quote_table
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.variables import read_status
 from kingbus_node.dbserver.open_tables import await_flushable
@@ -44,21 +46,27 @@ _SETUP: Final = "SET SESSION autocommit = 1, lock_wait_timeout = 1"
 class BusyTables:
     """A server's tables, the most recently written first. `connect` opens a session on it. Raises ServerError."""
 
-    def __init__(self, server: Queries, connect: Callable[[], ServerConnection]) -> None:
-        """`server` must not read cached statistics."""
-        self._connect = connect
+    def __init__(self, server: Queries, connect: Callable[[], ServerConnection], *, write_locks: bool = False) -> None:
+        """`server` must not read cached statistics. `write_locks` selects MySQL's last resort for starved tables."""
+        self._connect, self._write_locks = connect, write_locks
+        self._uses_row_locks = not (write_locks or server.dialect.is_mariadb)
         rows = server.query(
             "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE NOT LIKE '%VIEW' "
             f"AND (TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS_SQL}) OR TABLE_SCHEMA = 'mysql') ORDER BY UPDATE_TIME DESC"
         )
         names = ((str(database), str(table)) for database, table in rows)
         used = int(read_status(server, ["threads_connected"])["threads_connected"])
-        spare = (int(server.value("SELECT @@GLOBAL.max_connections")) - used) // 3  # applications need the others
+        free = int(server.value("SELECT @@GLOBAL.max_connections")) - used
+        spare = free // (3 if self._uses_row_locks else 2)  # applications need the others
         self._tables = [name for name in names if name[0] != "mysql" or is_provider_object(*name)][: max(1, spare)]
         self._starved: set[tuple[str, str]] = set()
-        self._is_mariadb, self._rounds = server.dialect.is_mariadb, 0
+        self._rounds = 0
         self._queued: tuple[str, str] | None = None  # on MySQL, the table that gets the flush request
         self._turn = threading.Lock()
+
+    def write_locks_may_help(self, server: Queries) -> bool:
+        """Return whether a table was starved that a further attempt with `write_locks` could lock."""
+        return self._uses_row_locks and not all(_has_related_tables(server, name) for name in self._starved)
 
     @contextlib.contextmanager
     def hold(self, count: int) -> Iterator[None]:
@@ -66,7 +74,7 @@ class BusyTables:
         request that is still waiting ends within a second.
         """
         is_over = threading.Event()
-        starved = [name for name in self._tables[:count] if name in self._starved and not self._is_mariadb]
+        starved = [name for name in self._tables[:count] if name in self._starved and self._uses_row_locks]
         if starved:
             self._queued = starved[self._rounds % len(starved)]
             self._rounds += 1
@@ -131,19 +139,35 @@ class BusyTables:
 
     def _lock_in_turn(self, session: ServerConnection, name: tuple[str, str], is_over: threading.Event) -> bool:
         """Request the lock that new writers cannot overtake. Return False if it is another table's turn, if the account
-        may not, or if a long statement uses the table.
+        may not, if the lock would extend to other tables, or if a long statement uses the table.
         """
-        if not self._is_mariadb and name != self._queued:
+        if self._uses_row_locks and name != self._queued:
             return False
+        if self._write_locks and _has_related_tables(session, name):
+            return False
+        table = quote_table(name)
+        request = f"LOCK TABLES {table} WRITE" if self._write_locks else f"FLUSH LOCAL TABLES {table} WITH READ LOCK"
         with self._turn, contextlib.ExitStack() as stack:
             try:
-                if not self._is_mariadb:  # this counts as a writer, so the request waits until its timeout
+                if self._uses_row_locks:  # this counts as a writer, so the request waits until its timeout
                     writer = stack.enter_context(self._transaction())
-                    writer.query(f"SELECT 1 FROM {quote_table(name)} LIMIT 0 FOR UPDATE")
+                    writer.query(f"SELECT 1 FROM {table} LIMIT 0 FOR UPDATE")
                 elif not is_over.is_set() and await_flushable(session, _FLUSHABLE_WAIT, name):
                     return False
                 if not is_over.is_set():
-                    session.query(f"FLUSH LOCAL TABLES {quote_table(name)} WITH READ LOCK")
+                    session.query(request)
             except (QueryError, Refused) as error:
                 return error.code == ER.LOCK_WAIT_TIMEOUT
         return True
+
+
+def _has_related_tables(server: Queries, name: tuple[str, str]) -> bool:
+    schema, table = map(quote, name)
+    return bool(
+        server.query(
+            f"SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = {schema} "
+            f"AND EVENT_OBJECT_TABLE = {table} UNION SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS "
+            f"WHERE CONSTRAINT_SCHEMA = {schema} AND TABLE_NAME = {table} "
+            f"OR UNIQUE_CONSTRAINT_SCHEMA = {schema} AND REFERENCED_TABLE_NAME = {table}"
+        )
+    )

@@ -247,6 +247,31 @@ def test_dump_of_a_busy_table_with_a_foreign_key_rolls_back_no_transaction(site:
         site.source.sql(f"SET GLOBAL {delay} = DEFAULT", "DROP TABLE shop.bill, shop.buyer")
 
 
+@on("rds", "rds-5.7")
+@pytest.mark.long
+def test_write_locks_are_the_last_resort_for_updates_that_row_locks_miss(site: Site, monkeypatch) -> None:
+    take = dump.Dump._take_snapshots
+
+    def without_luck(self: dump.Dump, *arguments, **options):
+        """Ignore the chance pauses that a loaded machine causes before the last resort."""
+        return take(self, *arguments, **options) if self._write_locks else dump._Obstacle.BUSY
+
+    monkeypatch.setattr(dump.Dump, "_take_snapshots", without_luck)
+    monkeypatch.setattr(busy_tables, "_LOCKED_ROWS", 1)  # so these tables count as large
+    tables, rows = ("shop.stock", "shop.balance", "shop.score"), ", ".join(f"({row}, 0)" for row in range(20))
+    for table in tables:  # several, because a flush request pauses only one
+        site.source.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY, n INT)", f"INSERT INTO {table} VALUES {rows}")
+    updates = [f"UPDATE {table} SET n = n + 1 WHERE id = {row}" for table in tables for row in range(16)]
+    clients = [("BEGIN", update, "DO SLEEP(0.01 + RAND() / 20)", "COMMIT") for update in updates]
+    site.source.sql("SET GLOBAL binlog_group_commit_sync_delay = 5000")  # so some commit is always under way
+    try:
+        with writing(site.source, *clients, pause=0), site.dump() as taken:
+            assert "LOCK TABLES ... WRITE" in taken.warnings[-1]
+            assert b"Dump completed" in b"".join(taken.chunks(1 << 20))
+    finally:
+        site.source.sql("SET GLOBAL binlog_group_commit_sync_delay = DEFAULT", f"DROP TABLE {', '.join(tables)}")
+
+
 @on("rds")
 def test_lock_request_that_gets_no_answer_is_killed(site: Site, monkeypatch) -> None:
     endless = "DO BENCHMARK(1000000000000, SHA1('lock'))"  # a disconnect alone does not end it

@@ -112,6 +112,7 @@ class Dump:
         self._connections = connections or DEFAULT_CONNECTIONS
         self._by_position, self._max_blocking_time = by_position, max_blocking_time
         self._lock_wait = max(1, int(min(_LOCK_WAIT, max_blocking_time)))
+        self._write_locks = self._write_locks_may_help = False  # see `BusyTables`
         self.position: FilePosition | None = None
         """With `by_position`, the snapshot's position in the server's own binlog."""
         self.fingerprints: Fingerprints | None = None
@@ -134,13 +135,24 @@ class Dump:
             self._managed = ManagedCopy(ignored=ignored) if ignored or read_provider(connection) else None
 
     def __enter__(self) -> Self:
+        obstacle = self._open_with_most_connections()
+        if obstacle is _Obstacle.BUSY and self._write_locks_may_help:
+            self._write_locks, self.warnings = True, []
+            obstacle = self._open_with_most_connections()
+            self.warnings.append(
+                f"The writes on {self._address} paused only with LOCK TABLES ... WRITE, which can give an application "
+                "a deadlock error. To avoid that, run this command at a quieter time"
+            )
+        if obstacle is not None:
+            raise ContentionError(f"{self._address} {obstacle}")
+        return self
+
+    def _open_with_most_connections(self) -> _Obstacle | None:
         count = self._connections
         while True:
             try:
-                if (obstacle := self._open(count)) is None:
-                    return self
-                if obstacle is not _Obstacle.BUSY or count == 1:
-                    raise ContentionError(f"{self._address} {obstacle}")
+                if (obstacle := self._open(count)) is not _Obstacle.BUSY or count == 1:
+                    return obstacle
                 count, why = 1, "its commits did not pause for long enough"
             except Disconnected as error:
                 if error.code not in _TOO_MANY or count == 1:
@@ -334,7 +346,7 @@ class Dump:
                 f"DDL on {self._address}, in connection {sessions[0]}, kept the dump from starting. Try again when it "
                 "has ended (see SHOW PROCESSLIST)"
             )
-        tables, obstacle = BusyTables(connection, self._connect), None
+        tables, obstacle = BusyTables(connection, self._connect, write_locks=self._write_locks), None
         for count, seconds in _ROUNDS:
             # No lock ends a prepared transaction, so the applications are not held up for one.
             with tables.hold(0 if obstacle is _Obstacle.XA else count):
@@ -342,7 +354,8 @@ class Dump:
                     if not (obstacle := self._take_snapshots(connection, is_locked=False, list_names=list_names)):
                         break
             if obstacle is None:
-                break
+                return None
+        self._write_locks_may_help = tables.write_locks_may_help(connection)
         return obstacle
 
     def _check_privileges_without_lock(self, connection: ServerConnection) -> None:
