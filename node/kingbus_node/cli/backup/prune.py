@@ -21,7 +21,10 @@ prune_options = all_of(
         "--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep."
     ),
     click.option(
-        "--binlogs", is_flag=True, help="Also delete the archived binlogs that no kept backup and no reader needs."
+        "--binlogs",
+        is_flag=True,
+        help="Also delete the archived binlogs that are needed neither by a remaining backup nor by a replica or CDC "
+        "tool.",
     ),
 )
 
@@ -57,6 +60,8 @@ def run_prune(job: JobOptions, keep: int, form: Format, *, binlogs: bool) -> Non
     message = f"Backups kept: {result.kept}, usable: {result.usable}.{advice}"
     if result.binlogs is not None and result.binlogs.problem is None:
         message += f"\n{printable(_describe_expiry(result.binlogs, verb))}"
+        if result.binlogs.advice is not None:
+            message += f"\n{printable(result.binlogs.advice)}"
     fields = {name: value for name, value in asdict(result).items() if value is not None}
     print_result({**fields, "dry_run": job.dry_run}, form, message)
     if result.binlogs is not None and result.binlogs.problem is not None:

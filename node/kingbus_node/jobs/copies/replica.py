@@ -46,6 +46,7 @@ from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
 from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
 from kingbus_node.jobs.copies.fill_options import FillOptions
+from kingbus_node.jobs.copies.inventory import record_databases
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
 from kingbus_node.jobs.copies.logins import source_login
@@ -58,6 +59,7 @@ from kingbus_node.jobs.copies.report import CopyDiffersError, FillReport, Proof,
 from kingbus_node.jobs.copies.resume import resume_position, set_position
 from kingbus_node.source.abandoned import abandoned_gtids, with_abandoned
 from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.util.suggestions import suggest
 
 _SOURCE_SEMI_SYNC: Final = frozenset({"rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"})
 
@@ -228,6 +230,7 @@ class NewReplica:
         else:  # `before_changes` may have changed it
             record.server_id = session.variables()["server_id"]
         change_settings(session, record, {})
+        session.after_changes(lambda: record_databases(session))
 
     def _keep_data(self, plan: ReplicaPlan) -> None:
         """Give a physical copy its position, and deal with the settings that have come with its files."""
@@ -259,14 +262,16 @@ class NewReplica:
         session.run(FillReport().statement())
         plan = replace(plan, own_persisted=journal.replaced_by_mark(session))
         try:
-            clone(donor, session, record.command, self._options.listen)
+            clone(
+                donor, session, record.command, self._options.listen, max_blocking_time=self._options.max_blocking_time
+            )
         except CloneFailedError as error:
             if self._options.method == "clone" or self._options.backup:
                 raise
             if isinstance(donor, StoredClone):
                 return self._plan_dump_instead(plan, error, stack)
             donor.reconnect(donor.login)  # it may have been idle for too long
-            dump = StreamedDump(donor, self._cluster, connections=self._options.connections)
+            dump = StreamedDump(donor, self._cluster, self._options)
             return replace(plan, dump=dump, why_not_clone=str(error))
         if isinstance(donor, StoredClone):
             if problem := session.after_changes(lambda: bounds_problem(donor.backup, session, self._cluster.state)):
@@ -305,6 +310,7 @@ class NewReplica:
             if journal.restart_mark(session) or plan.clones:
                 cloned = [self._settle_clone(plan).statement()] if dump is None else []
                 session.run(*cloned, *journal.unmark_restart(plan.own_persisted))
+                session.after_changes(lambda: record_databases(session))
             if isinstance(dump, SqlDump):
                 self._observer.step(f"Load backup {dump.name}. It replaces the accounts")
                 self._replace_data(plan, dump, lambda: plan.position)
@@ -356,7 +362,7 @@ class NewReplica:
         if is_backup_id(plan.record.backup):  # a comparison would read all of the source
             report = stored_report(plan.record.backup)
             report.remarks.append(
-                f"To compare them with the source's, run `kingbus replicas verify {session.address}`."
+                f"To compare them with the source's, run {suggest('replicas verify', session.address)}."
             )
         else:
             report = FillReport(Proof.CLONED, str(self._options.donor or self._cluster.source))
