@@ -31,7 +31,7 @@ def _disk_hangs(this: Round) -> None:
 
 def _disk_fills(this: Round) -> None:
     """The binlog is the first file that cannot grow, so commits wait."""
-    this.source.sql("BEGIN", f"INSERT INTO {TABLE} VALUES (0, REPEAT('x', 200000))", "ROLLBACK")  # leaves free pages
+    this.source.sql("BEGIN", f"INSERT INTO {TABLE} VALUES (0, REPEAT('x', 8000000))", "ROLLBACK")  # leaves free pages
     with this.source.disk.full():
         this.wait_failover()
     _heal_after_full_disk(this)
