@@ -176,7 +176,7 @@ class Failover(_Section):
     ``max_read_lag``: seconds by which a replica that takes reads may be behind the log.
     ``read_from_source``: whether reads go to the source while no replica takes them.
     ``after``: seconds for which the source must be unreachable before automatic failover.
-    ``stalled_after``: the same for a source that answers, but whose commits stand still.
+    ``stalled_after``: the same for a source that answers, but whose commits stand still, and for a silent MariaDB.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
     ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
     """

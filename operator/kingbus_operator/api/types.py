@@ -407,8 +407,8 @@ class Failover(Model):
     )
     stalled_after: Duration | None = Field(
         default=None,
-        description="How long commits may stand still before automatic failover starts: at least 5s. Default: 30s. "
-        "Images of earlier releases do not accept it.",
+        description="How long commits may stand still, or a MariaDB source may be silent, before automatic failover "
+        "starts: at least 5s. Default: 30s. Images of earlier releases do not accept it.",
     )
     rejoin: Rejoin = Field(
         default=Rejoin.MANUAL,

@@ -446,8 +446,8 @@ spec:
                         maxLength: 24
                         default: 10s
                       stalledAfter:
-                        description: 'How long commits may stand still before automatic failover starts: at least 5s. Default:
-                          30s. Images of earlier releases do not accept it.'
+                        description: 'How long commits may stand still, or a MariaDB source may be silent, before automatic
+                          failover starts: at least 5s. Default: 30s. Images of earlier releases do not accept it.'
                         type: string
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
