@@ -53,9 +53,9 @@ MUTATIONS = {
     "rule-1-whole-log": Mutation(
         0, "the new source", [(PromotionRunner, "_await_applied", _nothing), (reader, "lacks_log", _nothing)]
     ),
-    "rule-2-deadline": Mutation(0, "the former leader", [(Topology, "deadline", lambda _: 1e6)]),
+    "rule-2-deadline": Mutation(98, "the former leader", [(Topology, "deadline", lambda _: 1e6)]),
     "rule-3-resume": Mutation(
-        0,
+        1,
         "writes do not return",
         [
             (FailoverController, "_run_promotion", _run_own_promotion),
@@ -63,7 +63,7 @@ MUTATIONS = {
         ],
     ),
     "rule-4-start-fenced": Mutation(
-        0,
+        5,
         "can commit without the cluster",
         [
             (MysqlServer, "persist_fencing", _nothing),
@@ -71,12 +71,12 @@ MUTATIONS = {
             (protection, "why_starts_unfenced", _nothing),
         ],
     ),
-    "rule-5-end-protection": Mutation(0, "the new source", [(Observation, "is_protected", True)]),
-    "rule-6-poll-again": Mutation(0, "nothing is wrong with it", [(Topology, "observe_again", _trust_last_poll)]),
-    "rule-7-withdraw-route": Mutation(0, "still routed", [(Topology, "withdraw_route", _nothing)]),
-    "rule-8-doubts": Mutation(0, "the new source", [(observation, "find_doubt", _nothing)]),
-    "kill-waiter-last": Mutation(0, "which the log lacks", [(MariadbServer, "_kill_clients", _kill_in_any_order)]),
-    "risk-in-last-poll": Mutation(0, "the new source", [(Observation, "was_last_seen_at_risk", False)]),
+    "rule-5-end-protection": Mutation(13, "the new source", [(Observation, "is_protected", True)]),
+    "rule-6-poll-again": Mutation(88, "nothing is wrong with it", [(Topology, "observe_again", _trust_last_poll)]),
+    "rule-7-withdraw-route": Mutation(58, "still routed", [(Topology, "withdraw_route", _nothing)]),
+    "rule-8-doubts": Mutation(94, "the new source", [(observation, "find_doubt", _nothing)]),
+    "kill-waiter-last": Mutation(549, "which the log lacks", [(MariadbServer, "_kill_clients", _kill_in_any_order)]),
+    "risk-in-last-poll": Mutation(13, "the new source", [(Observation, "was_last_seen_at_risk", False)]),
 }
 
 
