@@ -257,6 +257,8 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
     condition = _CONDITIONS[fault.kind]
     if fault.kind is Kind.DOWN and not candidates_can_probe(seen):
         condition = "unless a node reaches the source"
+        if seen.outage is None and left:  # the nodes have yet to say whether it refuses connections
+            when = f"within {math.ceil(left)} s"
     return NextFailover("waiting", f"{will} {when}, {condition}", round(left, 1))
 
 

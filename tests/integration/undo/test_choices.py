@@ -218,6 +218,19 @@ def test_conflicts_show_what_each_option_leaves_unrestored(site):
     assert values(site) == [(1, 7, 1), (2, 2, 2), (3, 3, 3)]
 
 
+def test_advice_for_an_open_range_does_not_reach_later_transactions(site):
+    site.run(TABLE.replace(" t ", " ranged "))
+    began = time.time()
+    site.mistake("UPDATE ranged SET a = 0")
+    site.run("DELETE FROM ranged WHERE id = 1; INSERT INTO ranged (id, a) VALUES (1, 7)")
+    refused = site.undo("--table=d.ranged", "--type=update", "--time", f"@{began:.6f}", code=4)
+    second = int(time.time())
+    wait_until(lambda: time.time() > second + 1, 10, "the next second, since MariaDB logs no fractions")
+    site.mistake("UPDATE ranged SET b = 99 WHERE id = 2")
+    site.follow_advice(refused)
+    assert site.run("SELECT a, b = 99 FROM ranged WHERE id > 1 ORDER BY id") == [(2, 1), (3, 0)]
+
+
 def test_undo_that_stopped_midway_continues_with_the_suggested_option(site):
     site.run(VERSIONED)
     names = site.mistake(f"{SAVE}, a = 0")

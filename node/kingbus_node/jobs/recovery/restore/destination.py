@@ -18,6 +18,7 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.jobs.copies.clone import bounds_problem
 from kingbus_node.jobs.copies.fill import Phase
+from kingbus_node.jobs.copies.inventory import refuse_foreign
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use, resolve
 from kingbus_node.jobs.recovery.restore.cloned import CloneNote
@@ -148,16 +149,20 @@ class Destination:
     def refuse_writes_since_load(self, end: ExecutedSet) -> None:
         assert self.journal is not None
         if not self.journal.position and self.journal.phase is not Phase.LOADING:
-            self.refuse_own_writes(end)
+            try:
+                self.refuse_own_writes(end)
+            except OperationError:
+                refuse_foreign(self._session, self.foreign_data(""))  # first, because no reset of GTIDs would help
+                raise
 
     def check_spare(self, end: ExecutedSet) -> None:
         """Refuse to empty a server, unless it has only what a test of a backup or an undo has loaded."""
         journal = self.journal
         if journal is None:
             if not is_empty(self._session):
-                command = "backup verify" if self._request.onward is None else "binlogs undo"
                 raise OperationError(
-                    f"{self._name} has data that `kingbus {command}` did not load. Use an empty server",
+                    f"{self._name} has data that Kingbus did not load, and this command would delete it. Use an empty "
+                    "server",
                     Reason.NOT_EMPTY,
                 )
         elif not journal.spare:

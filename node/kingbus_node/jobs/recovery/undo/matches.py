@@ -7,9 +7,10 @@ records the range in a `RangeRecord`, and the same search then keeps to that.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from typing import Final
 
 from kingbus_node.binlog.changed_tables import Statement
 from kingbus_node.binlog.commit_time import SECOND
@@ -30,6 +31,8 @@ from kingbus_node.jobs.recovery.undo.lost_tables import STAGING_SUFFIX
 from kingbus_node.jobs.recovery.undo.mistake import MAX_TRANSACTIONS
 from kingbus_node.jobs.recovery.undo.records import ANY_RECORD, RangeRecord
 from kingbus_node.util.listing import list_some
+
+_RANGE_OPTIONS: Final = ("--time", "--until")
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +73,20 @@ class Matches:
             last = _digest(next(reversed(self._found)))
             self.savepoints = [RangeRecord(self._words, self._criteria.since or 0, last).name()]
         return [place for place, _ in self._found.values()]
+
+    def with_fixed_range(self, arguments: Sequence[str]) -> list[str]:
+        """Return the command's arguments for advice, which must match the same transactions whenever it is pasted."""
+        if not self._search.words:
+            return list(arguments)
+        kept, words = [], iter(arguments)
+        for word in words:
+            if word in _RANGE_OPTIONS:
+                next(words, None)
+            elif word.partition("=")[0] not in _RANGE_OPTIONS:
+                kept.append(word)
+        since = self._criteria.since or 0
+        until = max(since, *(time for _, time in self._found.values())) + 1
+        return [*kept, "--time", _time(since), "--until", _time(until)]
 
     def _watch_range(self, statement: Statement, _name: str, _place: FilePosition) -> None:
         if (record := RangeRecord.parse(statement.data)) and record.words == self._words:

@@ -6,6 +6,7 @@ import shlex
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -69,6 +70,7 @@ class UndoRun:
         if self._request.search is not None:
             matches = Matches(self._request.search, self._log, session, self._cluster)
             places, self._savepoints = matches.find(), matches.savepoints
+            self._request = replace(self._request, arguments=matches.with_fixed_range(self._request.arguments))
         self._attempt(gtids, places, compares_all=False)
 
     def _attempt(self, gtids: WantedGtids, places: Sequence[FilePosition], *, compares_all: bool) -> None:
