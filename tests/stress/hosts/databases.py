@@ -118,10 +118,11 @@ class Database:
 
     def kill(self) -> None:
         """Kill the server and keep it down. On Debian, a connection to MariaDB's socket unit would start it again."""
-        sockets = "mariadb.socket" if self.flavor is Flavor.MARIADB else ""
+        if self.flavor is Flavor.MARIADB:
+            self.host.run("systemctl stop mariadb.socket")
         self.host.run(f"""
             systemctl kill --kill-whom=main --signal=KILL {self.unit}
-            systemctl stop {sockets} {self.unit}""")
+            systemctl stop {self.unit}""")
 
     def lose_data(self) -> None:
         """Kill the server, and start an empty one with a new UUID and new keys in its place."""
