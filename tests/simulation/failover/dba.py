@@ -6,6 +6,7 @@ import re
 
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.failover.outlook import rewind_first
+from kingbus_node.failover.protection import UNFINISHED
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -63,7 +64,9 @@ def read_status(world):
 
 def follow_advice(world):
     """Run the commands that status names until one succeeds, with --accept-loss where the refusal advises it."""
-    for command in dict.fromkeys(_ADVICE.findall(read_status(world))):
+    status = read_status(world)
+    interrupted = [f"source rejoin {name} --rewind" for name in re.findall(rf"(\S+) {re.escape(UNFINISHED)}", status)]
+    for command in dict.fromkeys([*_ADVICE.findall(status), *interrupted]):
         error = run_command(world, command)
         if "--accept-loss" in error and "--accept-loss" not in command:
             error = run_command(world, f"{command} --accept-loss")
