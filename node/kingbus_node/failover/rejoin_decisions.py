@@ -16,7 +16,7 @@ from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.history import rejoined_state
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.protection import why_no_failover, why_not_replica
+from kingbus_node.failover.protection import describe_refill, why_no_failover, why_not_replica, why_starts_unfenced
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.suggestions import suggest
@@ -129,11 +129,19 @@ def _attempt(seen: Observation, endpoint: Address, status: PolledServer) -> Rejo
         if status.marks:
             advice = "If the source is lost, see docs/reference/rejoin.md#the-comparison-after-a-rewind"
             return RejoinDecision(RejoinState.WAITING, "the source is down, so it cannot be compared", advice)
+    if _may_have_other_disk(seen, endpoint, status) and not _is_unfinished(status):
+        advice = f"If it still has its data, run {command}. {describe_refill(endpoint)}"
+        return RejoinDecision(RejoinState.WAITING, "it has started without the fence in its my.cnf", advice)
     if not (why := why_not_clean(seen, endpoint, status)):
         return RejoinDecision(RejoinState.RUNNING, "Kingbus is making it a replica", action=RejoinAction.REJOIN)
     if seen.config.source.failover.rejoin == "rewind":
         return RejoinDecision(RejoinState.RUNNING, "Kingbus is rewinding it", action=RejoinAction.REWIND)
     return RejoinDecision(RejoinState.WAITING, f"{why}, and source.failover.rejoin is clean", f"Run {command}")
+
+
+def _may_have_other_disk(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
+    """Return whether a MariaDB may have started empty and writable. Its clients then repeat its old GTIDs."""
+    return not status.dialect.has_server_uuid and bool(why_starts_unfenced(endpoint, status, seen.state))
 
 
 def _is_unfinished(status: PolledServer) -> bool:
@@ -155,6 +163,7 @@ def why_not_clean(seen: Observation, endpoint: Address, status: PolledServer) ->
         return "it has errant transactions"
     # Without a server_uuid, a server that has lost its disk looks like the one that it was.
     may_be_wiped = not status.dialect.has_server_uuid and not status.gtids.executed
+    may_be_wiped = may_be_wiped or _may_have_other_disk(seen, endpoint, status)
     lacks = why_not_replica(endpoint, status, seen.state) or seen.why_filtered(endpoint, status)
     if may_be_wiped or lacks or status.marks or str(endpoint) in seen.metadata.skipped:
         return "it may lack data that replication cannot restore"

@@ -67,6 +67,19 @@ def emptied_source_repeats_its_gtids(world):
         source.write(client)
 
 
+def former_source_returns_empty_with_exactly_its_old_gtids(world):
+    lose(world, old := world.source)
+    assert not run_command(world, "source promote")
+    old.start()
+    client = old.log_in()
+    for transaction in world.raft.transactions:
+        if transaction.writer.server_id == old.identity.server_id:
+            old.write(client)
+    old.is_read_only = True
+    world.scheduler.sleep(NOTICED_WITHIN)
+    assert old.channel is None
+
+
 @pytest.mark.parametrize("mode", ["automatic", "manual"])
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
 @pytest.mark.parametrize(
@@ -78,6 +91,7 @@ def emptied_source_repeats_its_gtids(world):
         both_servers_crash_in_a_switchover,
         switchover_from_a_restarted_source_fails,
         emptied_source_repeats_its_gtids,
+        former_source_returns_empty_with_exactly_its_old_gtids,
     ],
 )
 def test_case_violates_no_check(script, flavor, mode):
