@@ -51,8 +51,8 @@ def spoiling(module, step: str, server: Server):
     """Change a row on the server, outside its binlog, after each call of a module's function."""
     real = getattr(module, step)
 
-    def spoil(*arguments):
-        result = real(*arguments)
+    def spoil(*arguments, **options):
+        result = real(*arguments, **options)
         is_locked = server.sql("SHOW VARIABLES WHERE variable_name = 'super_read_only' AND value = 'ON'")
         server.sql(*(["SET GLOBAL super_read_only = OFF"] if is_locked else []), UNLOGGED, SPOIL)
         return result
