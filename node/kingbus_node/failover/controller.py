@@ -344,6 +344,8 @@ class FailoverController:
         start_at = runtime.monotonic() + self.topology.config.raft.election_timeout  # see rule 2
         while not self.thread.is_over(leader_term) and (left := start_at - runtime.monotonic()) > 0:
             self._sleep(leader_term, left)
+        if (writable := self.topology.metadata.writable) and writable.closing:
+            self.topology.outdate(self.topology.source())  # the last leader may have stopped its writes after that poll
         while not self.thread.is_over(leader_term) and self.topology.begin_round():
             problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
             if problems and problems != self._errors:

@@ -289,9 +289,9 @@ class Topology:
         try:
             yield
         finally:
-            self._outdate(endpoint)
+            self.outdate(endpoint)
 
-    def _outdate(self, endpoint: Address) -> None:
+    def outdate(self, endpoint: Address) -> None:
         self._changed_at[endpoint] = runtime.monotonic()
         self.poll_now(endpoint)
 
@@ -339,7 +339,7 @@ class Topology:
 
         if change(self.metadata):
             logger.warning("the source is not at %s: no applications are routed there until it is back", source)
-            self._outdate(source)
+            self.outdate(source)
             self.record(leader_term, change)
 
     def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: PolledServer) -> None:

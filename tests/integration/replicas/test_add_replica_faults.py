@@ -131,9 +131,9 @@ def test_clone_that_is_killed_halfway_starts_again(shop: Shop, pool: Pool) -> No
         wait_until(lambda: server.value("SELECT SUM(data) FROM performance_schema.clone_progress"), 120, "a clone")
         command.kill()
 
-    def clone_quickly(*arguments) -> None:  # only now that the first one has been ended, or that could finish
+    def clone_quickly(*arguments, **options):  # only now that the first one has been ended, or that could finish
         server.sql("SET GLOBAL clone_max_data_bandwidth = 0")
-        clone.clone(*arguments)
+        clone.clone(*arguments, **options)
 
     with supervised(server), mock.patch.object(replica, "clone", clone_quickly):
         shop.add(server, *options)

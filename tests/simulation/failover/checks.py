@@ -25,6 +25,10 @@ class Lapse:
     seen_in: list = field(default_factory=list)  # the terms
 
 
+def _polls_for(node):
+    return node.controller.topology._monitor._start.keywords["is_comparable"].args[0]
+
+
 class Checks:
     def __init__(self, world):
         self._world = world
@@ -115,7 +119,8 @@ class Checks:
         elif world.raft.term not in lapse.seen_in and server is world.source:
             seen = world.leader.controller.topology.observe()
             has_seen = seen.status(server.address) is not None and seen.poll(server.address).at > lapse.since
-            if has_seen and seen.metadata.promotion is None:
+            # A node that is elected again may still be polling for its earlier term, and then discards those polls.
+            if has_seen and seen.metadata.promotion is None and _polls_for(world.leader) is world.raft.term:
                 lapse.seen_in.append(world.raft.term)
 
     def _is_calm(self):

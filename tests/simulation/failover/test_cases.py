@@ -60,6 +60,19 @@ def switchover_from_a_restarted_source_fails(world):
     new.start()
 
 
+def former_leader_stops_writes_after_the_first_poll_of_its_successor(world):
+    old, new = world.servers
+
+    def hand_over():
+        world.raft.transfer(world.leader, world.nodes[1])
+        new.crash()
+        world.scheduler.sleep(0.1)
+
+    world.triggers["promotion: make db1:3306 read-only"] = hand_over
+    assert run_command(world, "source promote")
+    assert world.scheduler.wait_until(lambda: old.is_read_only, 1)
+
+
 def emptied_source_repeats_its_gtids(world):
     lose(world, source := world.source, returns=True)
     client = source.log_in()
@@ -90,6 +103,7 @@ def former_source_returns_empty_with_exactly_its_old_gtids(world):
         new_source_is_lost_and_the_old_one_needs_a_rewind,
         both_servers_crash_in_a_switchover,
         switchover_from_a_restarted_source_fails,
+        former_leader_stops_writes_after_the_first_poll_of_its_successor,
         emptied_source_repeats_its_gtids,
         former_source_returns_empty_with_exactly_its_old_gtids,
     ],
