@@ -210,7 +210,10 @@ class GaleraCluster(ServerGroup):
             self.wait_until_whole()
 
     def size(self, member: Server) -> int:
-        status = dict(member.sql("SHOW GLOBAL STATUS LIKE 'wsrep%'"))
+        try:
+            status = dict(member.sql("SHOW GLOBAL STATUS LIKE 'wsrep%'"))
+        except pymysql.OperationalError:  # a member can drop connections while it joins
+            return 0
         is_working = (status["wsrep_cluster_status"], status["wsrep_local_state_comment"]) == ("Primary", "Synced")
         return int(status["wsrep_cluster_size"]) if is_working else 0
 
