@@ -54,12 +54,16 @@ class CloneGuard:
             self._states += ("Waiting for backup lock",)
         self._since: dict[tuple[int, str], float] = {}
 
-    def check(self) -> None:
-        """Raise ContentionError if the caller must end the clone. Call this at least once a second."""
+    def check(self, *, copies_pages: bool = False) -> None:
+        """Raise ContentionError if the caller must end the clone. Call this at least once a second.
+
+        While the clone `copies_pages`, an index build may wait in a worker thread, which its session does not show.
+        """
+        states = (*self._states, "altering table") if copies_pages else self._states
         waiting = {
             (one.id, one.statement): one
             for one in read_sessions(self._donor)
-            if one.state.startswith(self._states) and one.command != "clone"
+            if one.state.startswith(states) and one.command != "clone"
         }
         now = time.monotonic()  # the server's own time is that of the whole statement
         self._since = {key: self._since.get(key, now) for key in waiting}

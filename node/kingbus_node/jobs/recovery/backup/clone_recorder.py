@@ -206,7 +206,7 @@ class CloneRecorder:
         """Return once the clone has ended, or raise OperationError if it must stop."""
         kept_from, guard = _redo_written(server), CloneGuard(server, self._address, self._max_blocking_time)
         while not self._ended.wait(_WATCH_INTERVAL):
-            guard.check()
+            guard.check(copies_pages=self._stage is Stage.PAGES)
             if (since := self._held_since) is not None and time.monotonic() - since > MAX_STALL:
                 raise self._stopped(
                     f"the archive's store took no data for {MAX_STALL:g} s. Check the store, and try again"
