@@ -63,6 +63,13 @@ defaults_file_option = click.option(
     "logs in to database servers. By default, ~/.my.cnf.",
 )
 """Passes the file, or None, to the command as ``defaults_file``, which `dbserver.dba.login.Login.read` takes."""
+backup_login_option = click.option(
+    "--source-defaults-file",
+    metavar="FILE",
+    type=FILE,
+    help="A MySQL option file with the user and password of an account in the backup, if they differ from those in "
+    "--defaults-file. Restoring a clone replaces the server's accounts, so the command then logs in with this one.",
+)
 
 
 class ServerAddress(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click

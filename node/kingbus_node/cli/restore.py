@@ -20,6 +20,7 @@ from kingbus_node.cli.options import (
     DIR,
     FILE,
     archive_option,
+    backup_login_option,
     cache_dir_option,
     defaults_file_option,
     node_file_option,
@@ -79,13 +80,7 @@ _PORT: Final = 3307
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
 @node_file_option
 @defaults_file_option
-@click.option(
-    "--source-defaults-file",
-    metavar="FILE",
-    type=FILE,
-    help="A MySQL option file with the user and password of an account in the backup, if they differ from those in "
-    "--defaults-file. Restoring a clone replaces the server's accounts, so the command then logs in with this one.",
-)
+@backup_login_option
 @click.option(
     "--listen",
     metavar="HOST:PORT",

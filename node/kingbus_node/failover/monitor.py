@@ -239,8 +239,9 @@ class _Poller:
             return True
         if status.identity.key != source_identity(before) or (status.access.is_fenced and status.access.is_read_only):
             return False
-        has_history = before.metadata.settings.accept_missing or not lost_gtids(status.gtids, before.executed)
-        return bool(status.risks and has_history)
+        if not status.risks:
+            return False
+        return bool(before.metadata.settings.accept_missing) or not lost_gtids(status.gtids, before.executed)
 
     def _poll(self, server: ManagedServer, now: float) -> PolledServer:
         """Poll the server. A brief poll reads only its GTIDs, once it has checked that little else has changed."""

@@ -13,9 +13,9 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
-    FILE,
     ServerAddress,
     archive_option,
+    backup_login_option,
     cache_dir_option,
     defaults_file_option,
     node_file_option,
@@ -43,13 +43,7 @@ from kingbus_node.util.addresses import Address
 @click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
 @node_file_option
 @defaults_file_option
-@click.option(
-    "--source-defaults-file",
-    metavar="FILE",
-    type=FILE,
-    help="A MySQL option file with the user and password of an account in the backup, if they differ from those in "
-    "--defaults-file. Restoring a clone replaces the server's accounts, so the command then logs in with this one.",
-)
+@backup_login_option
 @click.option(
     "--listen",
     type=ServerAddress(),
