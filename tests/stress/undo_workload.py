@@ -112,7 +112,10 @@ class Workload:
             self.run(table.definition)
         for name in dice.sample(list(table.values), 3) if table.name.startswith("typed") else ():
             kind, expression = dice.choice(table.values[name].derived)
-            generated = f"{kind} AS ({expression.format(quote_name(name))}) {dice.choice(['STORED', 'VIRTUAL'])}"
+            storage = dice.choice(["STORED", "VIRTUAL"])
+            if dice.is_mariadb and table.values[name].sql.startswith("TIMESTAMP"):
+                storage = "VIRTUAL"  # an undo refuses a stored one, whether or not its formula uses the time zone
+            generated = f"{kind} AS ({expression.format(quote_name(name))}) {storage}"
             self._try(f"ALTER TABLE {table.name} ADD {quote_name(dice.name('g'))} {generated} AFTER {quote_name(name)}")
         for name, data_type in self._session.texts(
             "SELECT COLUMN_NAME, DATA_TYPE FROM information_schema.COLUMNS "

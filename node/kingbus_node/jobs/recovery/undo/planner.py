@@ -111,8 +111,11 @@ class Planner:
             for part, _, _, run in batch.pieces:
                 refuse, name = part.origin.transaction.cannot_undo, part.table
                 if run.before and run.table.absent and tables[name].matched.depends_on_time_zone:
-                    reason = f"changed {name}, in which a stored column depends on the time zone, and was not logged"
-                    raise refuse(Obstacle.GENERATED_COLUMN, reason)
+                    raise refuse(
+                        Obstacle.GENERATED_COLUMN,
+                        f"changed {name}, which has a stored column that is generated from a TIMESTAMP. The binlog "
+                        "does not contain its old values, and they may depend on the time zone of their writer",
+                    )
                 for cascade in cascades[name] if run.hides_cascades and not part.origin.is_complete else ():
                     if any(map(cascade.acts_on, run.changes())):
                         part.origin.transaction.tables[cascade.child or name] = None
