@@ -31,7 +31,8 @@ WRITABLE: Final = "is writable, but is not the source: run SET GLOBAL read_only 
 """Writes to a candidate would be errant transactions, which block its promotion."""
 
 UNFINISHED: Final = (
-    "is being changed by `kingbus source rejoin` or `kingbus replicas add`. If that was interrupted, run it again"
+    "is being changed by a rewind, a rebuild or a first copy of the data. Wait for that to finish. If you started it "
+    "and your command was interrupted, run the command again"
 )
 
 
@@ -198,7 +199,10 @@ def _replication_problems(endpoint: Address, status: PolledServer, state: LogSta
         yield f"does not replicate from this cluster: make it a replica with {suggest(command, endpoint)}"
         return
     if not is_this_cluster(upstream, state, server_id):
-        yield f"replicates from {upstream.host}:{upstream.port}, which is not this cluster"
+        yield (
+            f"replicates from {upstream.host}:{upstream.port}, which is not this cluster: point it at the cluster "
+            f"with {suggest('source rejoin', endpoint)}"
+        )
     if is_repointing(endpoint, state) and (upstream.problem or status.stopping):
         yield from filter(None, (upstream.lasting_problem, Reason.REPOINTING))
     elif status.stopping and upstream.problem:

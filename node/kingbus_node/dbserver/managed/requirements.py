@@ -27,6 +27,7 @@ SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
 SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
 JUDGED_VARIABLES: Final = ("replica_skip_errors", "replica_exec_mode", FLUSH_AT_COMMIT)
 """The variables that a poll judges, besides `Dialect.required_for_failover`."""
+_INSTALL_SEMI_SYNC: Final = f"INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME '{SEMI_SYNC_LIBRARY}'"
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
 _RESTORED: Final = "Kingbus corrects this setting once it is connected"
 
@@ -57,12 +58,15 @@ def refuse_service(admin: Management) -> None:
 def semi_sync_risks(semi_sync: SemiSync) -> Iterator[str]:
     """Yield the reasons why clients of a source may see commits that the cluster lacks."""
     if not semi_sync.is_installed:
-        yield "has no semi-sync plugin"
+        yield f"has no semi-sync plugin: run {_INSTALL_SEMI_SYNC}"
         return
     if not semi_sync.is_enabled:
-        yield (f"has semi-sync off. {_RESTORED}")
+        yield f"has semi-sync off. {_RESTORED}"
     elif not semi_sync.is_active:
-        yield ("has fallen back from semi-sync to asynchronous replication, so commits do not wait for Kingbus")
+        yield (
+            "has fallen back from semi-sync to asynchronous replication, so commits do not wait for Kingbus. Semi-sync "
+            "resumes once Kingbus has read the whole binlog"
+        )
     if semi_sync.timeout < MIN_SEMI_SYNC_TIMEOUT:
         yield (
             f"has a semi-sync timeout of only {semi_sync.timeout / 1000:g} s, after which commits stop waiting for "
@@ -74,7 +78,7 @@ def semi_sync_risks(semi_sync: SemiSync) -> Iterator[str]:
             f"{_RESTORED}"
         )
     if not semi_sync.waits_without_replicas:
-        yield (f"skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF). {_RESTORED}")
+        yield f"skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF). {_RESTORED}"
 
 
 def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSync, admin: Grants) -> Iterator[str]:
@@ -86,7 +90,7 @@ def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSy
         oldest = ".".join(map(str, dialect.oldest_managed))
         yield f"runs {dialect.product} {dialect.version_text}: expected {oldest} or newer"
     elif not semi_sync.is_installed:
-        yield f"lacks semi-sync: INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME '{SEMI_SYNC_LIBRARY}'"
+        yield f"lacks semi-sync: {_INSTALL_SEMI_SYNC}"
     if missing := admin.missing(dialect.admin_privileges):
         # In the binlog, it would be errant on a candidate, and could stop replicas of other versions.
         yield f"lacks privileges for the admin account. Run there with sql_log_bin = 0: {admin.statement(missing)}"

@@ -81,8 +81,9 @@ def check_history(read_log: ReadLog, state: LogState, login: Login, address: Add
 def describe_unproven(address: Address) -> str:
     """Return the warning for `History.UNPROVEN`."""
     return (
-        f"Only its GTIDs say that {address} belongs to this cluster, and another MariaDB cluster can have the same. "
-        "Comparing its transactions needs log_slave_updates there, and works best with REPLICATION SLAVE."
+        f"Only its GTIDs show that {address} belongs to this cluster, and another MariaDB cluster can have the same "
+        "GTIDs. Kingbus found no transactions there to compare, which is normal for a new replica. On any other "
+        "server, check the address, turn on log_slave_updates, and grant REPLICATION SLAVE to your account."
     )
 
 
