@@ -17,7 +17,6 @@ from kingbus_node.cli.output import (
     Format,
     Report,
     ago,
-    counted,
     output_option,
     print_result,
     printable,
@@ -26,6 +25,7 @@ from kingbus_node.cli.output import (
     text,
 )
 from kingbus_node.cli.times import parse_range
+from kingbus_node.util.listing import counted
 from kingbus_node.util.signals import interruptible
 
 

@@ -233,11 +233,6 @@ def ago(when: float) -> str:
     return f"{seconds(max(0.0, time.time() - when))} ago"
 
 
-def counted(count: int, noun: str) -> str:
-    """Format a count, such as ``1 file`` or ``2 files``."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
-
-
 def numbered(label: str, values: Iterable[str]) -> dict[str, str]:
     """Return the values for `Report.pairs`, under names such as ``Warning 1``."""
     return {f"{label} {number}": value for number, value in enumerate(values, 1)}

@@ -30,7 +30,6 @@ from kingbus_node.cli.output import (
     Report,
     ago,
     as_json,
-    counted,
     numbered,
     output_option,
     print_result,
@@ -41,6 +40,7 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.replicas import add_connected
+from kingbus_node.util.listing import counted
 from kingbus_node.util.suggestions import suggest
 
 

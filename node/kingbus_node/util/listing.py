@@ -1,8 +1,13 @@
-"""Lists names in a message, without letting it grow with their number."""
+"""Counts and lists things in a message, without letting it grow with their number."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+
+
+def counted(count: int, noun: str) -> str:
+    """Format a count, such as ``1 file`` or ``2 files``."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def list_some(texts: Sequence[str], limit: int = 10, separator: str = ", ") -> str:

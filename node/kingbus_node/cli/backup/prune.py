@@ -11,7 +11,8 @@ from kingbus_node.cli.backup.shared import running
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import all_of, archive_option, node_file_option
-from kingbus_node.cli.output import Format, counted, output_option, print_result, printable
+from kingbus_node.cli.output import Format, output_option, print_result, printable
+from kingbus_node.util.listing import counted
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.recovery.backup.expiry import Expiry

@@ -15,6 +15,7 @@ from kingbus_node.jobs.recovery.restore.backup_chain import BackupChain
 from kingbus_node.jobs.recovery.restore.plan import RestorePlan
 from kingbus_node.jobs.recovery.restore.verify_backup import VerificationResult
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.listing import counted
 
 _HELP: Final = "docs/tasks/verify-a-backup.md#if-a-verification-fails"
 
@@ -60,7 +61,7 @@ def print_verification(result: VerificationResult, form: output.Format) -> None:
     if record.outcome is VerificationOutcome.VERIFIED:
         lines = [f"Verified {subject}: all {report.tables + report.objects:,} tables and other objects are equal."]
     elif record.outcome is VerificationOutcome.NOT_COMPARED:
-        tables = output.counted(record.tables_read, "table")
+        tables = counted(record.tables_read, "table")
         lines = [
             f"Restored {subject} and read {tables}, but it was not compared: it has no fingerprints.",
             "For a comparison, take a dump, and verify again.",

@@ -24,7 +24,6 @@ from kingbus_node.cli.output import (
     Format,
     Report,
     as_json,
-    counted,
     output_option,
     print_result,
     printable,
@@ -36,6 +35,7 @@ from kingbus_node.cli.output import (
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
 from kingbus_node.util import older_nodes
+from kingbus_node.util.listing import counted
 from kingbus_node.util.signals import interruptible
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")

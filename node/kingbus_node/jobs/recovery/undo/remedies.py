@@ -16,7 +16,7 @@ from kingbus_node.binlog.table_names import ChangeKind, TableName, column_name
 from kingbus_node.jobs.recovery.inversion.forms import NULL
 from kingbus_node.jobs.recovery.undo.groups import Group, group_pieces
 from kingbus_node.jobs.recovery.undo.plan import UndoPlan
-from kingbus_node.util.listing import list_some
+from kingbus_node.util.listing import counted, list_some
 
 # Of names in lower case and without underscores
 _SAVE_TIME: Final = re.compile(r"(date|time|gmt)?(last)?(updated?|modified|changed|write)(at|on|time|date|ts)?|mtime")
@@ -63,16 +63,12 @@ class Unrestored:
     def if_skipped(self) -> str:
         """Describe the values and the rows that --skip-conflicts leaves."""
         nouns = {ChangeKind.INSERT: "inserted row", ChangeKind.DELETE: "deleted row"}
-        rows = (_counted(count, nouns[kind]) for kind, count in self._rows.items() if count)
+        rows = (counted(count, nouns[kind]) for kind, count in self._rows.items() if count)
         return list_some([*rows, *_values(self._skipped)])
 
 
 def _values(counts: Mapping[str, int]) -> Iterator[str]:
-    return (f"{_counted(count, 'value')} of {name}" for name, count in counts.items() if count)
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
+    return (f"{counted(count, 'value')} of {name}" for name, count in counts.items() if count)
 
 
 def _is_bookkeeping(group: Group, position: int) -> bool:
