@@ -293,7 +293,7 @@ def check_gtids(
     if errant and identity.name != source.name and (is_replica or not is_writable):
         raise OperationError(
             f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
-            "may differ from the source. Use another server, or see docs/reference/backups.md#dumps"
+            "may differ from the source. Use another server, or see docs/reference/backups.md#when-a-dump-fails"
         )
     comparison = compare(gtids, end)
     beyond = comparison.errant()
