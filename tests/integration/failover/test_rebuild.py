@@ -34,6 +34,7 @@ from support.failover.rejoining import (
     state,
     waiting_commit,
     write_errant,
+    write_to_replica,
 )
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused
 from support.killed_commands import Commands
@@ -302,9 +303,7 @@ def test_write_or_ctrl_c_during_the_question_deletes_nothing(stage, monkeypatch)
     assert state(server) == before
 
     def answer_after_an_errant_write(*_, **__):
-        if server.flavor is Flavor.MYSQL:
-            server.sql("SET GLOBAL super_read_only = OFF")
-        server.sql(CHANGE)
+        write_to_replica(server, CHANGE)
         return True
 
     monkeypatch.setattr(click, "confirm", answer_after_an_errant_write)

@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 from support.failover.faults import promote_with_retry
+from support.failover.rejoining import write_to_replica
 from support.failover.testbed import (
     MARIADB,
     MYSQL,
@@ -222,17 +223,14 @@ def test_rejoin_moves_a_replica_off_a_dead_node_and_keeps_its_file_position(stag
 @pytest.mark.long(but=MARIADB)
 def test_rejoin_fails_if_the_applier_stops(stage):
     source, candidate = roles(stage)
-    unlogged = ["SET sql_log_bin = 0"]
-    if source.flavor is Flavor.MYSQL:
-        unlogged.append("SET GLOBAL super_read_only = 0")
-    candidate.sql("STOP REPLICA", *unlogged, f"INSERT INTO {TABLE} VALUES (2, 2)")
+    write_to_replica(candidate, "STOP REPLICA", "SET sql_log_bin = 0", f"INSERT INTO {TABLE} VALUES (2, 2)")
     source.sql(f"INSERT INTO {TABLE} VALUES (2, 2)")
     try:
         with pytest.raises(CommandRefused, match=rf"{stage.name(candidate)} does not replicate: "):
             wait_until(lambda: stage.try_rejoin(candidate), 60, "an answer")
         wait_until(lambda: "(a replication error)" in log_of(stage), 60, "the leader to record the error")
     finally:
-        candidate.sql(*unlogged, f"DELETE FROM {TABLE} WHERE list = 2")
+        write_to_replica(candidate, "SET sql_log_bin = 0", f"DELETE FROM {TABLE} WHERE list = 2")
     wait_until(lambda: stage.try_rejoin(candidate), 60, "the server to rejoin")
     wait_caught_up(source, candidate)
     follow_advice(stage, "may lack rows")

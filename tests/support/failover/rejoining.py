@@ -7,6 +7,7 @@ import os
 import threading
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 
 import pymysql
 import pytest
@@ -27,6 +28,7 @@ from kingbus_node.util import logging_setup
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv, has_waiting_commit
 
+ER_OPTION_PREVENTS_STATEMENT = 1290
 TABLE = "shop.orders"
 CHANGE = f"UPDATE {TABLE} SET count = count + 100, note = 'unseen' WHERE id = 2"
 RELEASES = [
@@ -115,6 +117,24 @@ def kill_after(stage, server, text, *options):
         rejoin(stage, server, *options)
 
 
+def write_to_replica(server, *statements):
+    """Run statements in one session. Turn super_read_only off whenever it refuses one: the leader turns it on again."""
+    with closing(server.connect()) as connection, connection.cursor() as cursor:
+
+        def attempt(statement):
+            try:
+                cursor.execute(statement)
+            except pymysql.OperationalError as error:
+                if error.args[0] != ER_OPTION_PREVENTS_STATEMENT:
+                    raise
+                cursor.execute("SET GLOBAL super_read_only = OFF")
+                return False
+            return True
+
+        for statement in statements:
+            wait_until(partial(attempt, statement), 60, f"the server to accept {statement[:80]}")
+
+
 def write_errant(server, *statements):
     """Write to a read-only server, as an administrator can, and leave it fenced: otherwise the leader would fence a
     former source at some later moment, and kill the test's session.
@@ -124,7 +144,7 @@ def write_errant(server, *statements):
         statements = ("SET GLOBAL super_read_only = OFF", *statements, "SET GLOBAL super_read_only = ON")
     else:
         fence = f"SET GLOBAL init_connect = {quote(FENCE_INIT_CONNECT)}"
-    server.sql(f"DO GET_LOCK('{PROVISION_LOCK}', 60)", fence, *statements)  # the lock keeps the leader away
+    write_to_replica(server, f"DO GET_LOCK('{PROVISION_LOCK}', 60)", fence, *statements)  # the lock prevents a rejoin
 
 
 @contextmanager
