@@ -35,7 +35,7 @@ KEYS = {
     "dense": ("k INT, PRIMARY KEY (k)", "n - 500"),
     "sparse": ("k BIGINT UNSIGNED, PRIMARY KEY (k)", "18446744073709551615 - n * n"),
     "falling": ("k INT, PRIMARY KEY (k DESC)", "n"),
-    "words": ("k VARCHAR(40), PRIMARY KEY (k)", "CONCAT(ELT(n % 3 + 1, 'a', 'A', 'ä'), MD5(n))"),
+    "words": ("k VARCHAR(40), PRIMARY KEY (k)", "CONCAT(ELT(n % 3 + 1, 'a', 'A', 'ä'), LEFT(SHA2(n, 256), 32))"),
     "days": ("k DATE, PRIMARY KEY (k, n)", "IF(n < 20, '2026-00-00', '2026-01-01' + INTERVAL n % 7 DAY)"),
 }
 

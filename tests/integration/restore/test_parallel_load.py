@@ -28,8 +28,8 @@ from kingbus_node.util.addresses import Address
 
 TAKEN = 1_700_000_000
 ROWS = 1500
-NOTE = "CONCAT(MD5(n), ';\\n''\\\\ é', REPEAT('x', 60))"
-MOSTLY_ASCII = "CONCAT(MD5(n), '\\0\\n''\\\\~', IF(n = 700, 'é€', ''))"
+NOTE = "CONCAT(LEFT(SHA2(n, 256), 32), ';\\n''\\\\ é', REPEAT('x', 60))"
+MOSTLY_ASCII = "CONCAT(LEFT(SHA2(n, 256), 32), '\\0\\n''\\\\~', IF(n = 700, 'é€', ''))"
 TABLES = {
     "numbers": ("(n INT PRIMARY KEY)", ""),
     "orders": (
@@ -45,12 +45,12 @@ TABLES = {
     "counted": ("(code INT PRIMARY KEY, id INT AUTO_INCREMENT, note TEXT, KEY (id))", f"SELECT n, n, {NOTE}"),
     "keyless": ("(id INT, note TEXT, KEY (id))", f"SELECT CRC32(n) % 1000, {NOTE}"),
     "legacy": ("(id INT PRIMARY KEY, note TEXT) ENGINE = MyISAM", f"SELECT CRC32(n) DIV 2, {NOTE}"),
-    "files": ("(id INT PRIMARY KEY, data LONGBLOB)", "SELECT n, REPEAT(MD5(n), IF(n = 700, 70000, 3))"),
+    "files": ("(id INT PRIMARY KEY, data LONGBLOB)", "SELECT n, REPEAT(LEFT(SHA2(n, 256), 32), IF(n = 700, 70000, 3))"),
     "days": ("(id INT PRIMARY KEY, at TIMESTAMP NULL, note TEXT, day DATE AS (DATE(at)) STORED)", ""),
     # Only some of their INSERTs are in ASCII.
     "western": (
         "(id INT PRIMARY KEY, note TEXT, kind ENUM('a', 'b'), at DATE, data BLOB) CHARSET latin1",
-        f"SELECT n, {MOSTLY_ASCII}, 'b', '2020-02-29', UNHEX(MD5(n))",
+        f"SELECT n, {MOSTLY_ASCII}, 'b', '2020-02-29', UNHEX(LEFT(SHA2(n, 256), 32))",
     ),
     "worldwide": (
         "(id INT PRIMARY KEY, note TEXT, wide TEXT CHARSET utf16, doc /*!50708 JSON */ /*M! TEXT */) CHARSET utf8mb4",
