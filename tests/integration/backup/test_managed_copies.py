@@ -252,9 +252,10 @@ def test_dump_of_a_busy_table_with_a_foreign_key_rolls_back_no_transaction(site:
 def test_write_locks_are_the_last_resort_for_updates_that_row_locks_miss(site: Site, monkeypatch) -> None:
     take = dump.Dump._take_snapshots
 
-    def without_luck(self: dump.Dump, *arguments, **options):
+    def without_luck(self: dump.Dump, connection, **options):
         """Ignore the chance pauses that a loaded machine causes before the last resort."""
-        return take(self, *arguments, **options) if self._write_locks else dump._Obstacle.BUSY
+        connection.query("DO 0")  # as a real attempt does, keep the connection from reaching its wait_timeout
+        return take(self, connection, **options) if self._write_locks else dump._Obstacle.BUSY
 
     monkeypatch.setattr(dump.Dump, "_take_snapshots", without_luck)
     monkeypatch.setattr(busy_tables, "_LOCKED_ROWS", 1)  # so these tables count as large
