@@ -46,8 +46,9 @@ class Replica:
         prefix = "SOURCE" if replica_keyword(self.server) == "REPLICA" else "MASTER"
         options = f", {prefix}_SSL = 0, {prefix}_HEARTBEAT_PERIOD = 0.1"
         self.proxy.spared = _uninterruptible(self.server, by_gtid=start is None)
-        # By position, MariaDB stops with error 1595 if it reconnects within a statement's rows, to any source.
-        self.proxy.whole_statements = self.server.flavor is Flavor.MARIADB and start is not None
+        # If MariaDB reconnects within a statement's rows, to any source, it stops with error 1595 by position, and
+        # sometimes crashes by GTID.
+        self.proxy.whole_statements = self.server.flavor is Flavor.MARIADB
         replicate(self.server, Upstream(self.proxy.port, user), start, options=options)
         return self
 

@@ -231,10 +231,11 @@ class Server(Child):
         rows = self.sql(statement)
         return rows[0][0] if rows else None
 
-    def table(self, statement: str) -> list[dict[str, Value]]:
-        """Return the rows as dictionaries keyed by column name."""
+    def table(self, *statements: str) -> list[dict[str, Value]]:
+        """Like `sql`, but return the rows as dictionaries keyed by column name."""
         with closing(self.connect()) as connection, connection.cursor() as cursor:
-            cursor.execute(statement)
+            for statement in statements:
+                cursor.execute(statement)
             names = [column[0] for column in cursor.description or ()]
             return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()]
 

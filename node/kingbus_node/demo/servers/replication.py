@@ -102,7 +102,8 @@ def status(replica: Server) -> ReplicaStatus | None:
     """Return the status of the only replication channel, or None if the server is not a replica."""
     mysql = replica.flavor is Flavor.MYSQL
     modern = _has_modern_syntax(replica)
-    rows = replica.table("SHOW REPLICA STATUS" if modern else "SHOW SLAVE STATUS")
+    # As bytes, because the status of a busy MariaDB replica is not always valid UTF-8.
+    rows = replica.table("SET character_set_results = binary", "SHOW REPLICA STATUS" if modern else "SHOW SLAVE STATUS")
     if not rows:
         return None
     row = rows[0]
