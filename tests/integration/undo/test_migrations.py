@@ -240,3 +240,13 @@ def test_ddl_outside_the_log_refuses_a_migrated_table(site, unlogged):
     site.run(f"SET sql_log_bin = 0; ALTER TABLE t {unlogged}")
     with site.unchanged():
         assert site.undo(*transactions, code=3)["reason"] == "table_changed"
+
+
+def test_minimal_update_before_a_migration_is_refused_for_its_row_image(site):
+    """Its two images have no column in common."""
+    site.run("CREATE TABLE t (id INT PRIMARY KEY, c INT); INSERT INTO t VALUES (1, 1), (2, 2)")
+    transactions = site.mistake("SET binlog_row_image = MINIMAL; UPDATE t SET c = 0; SET binlog_row_image = FULL")
+    site.run("ALTER TABLE t MODIFY c BIGINT")
+    with site.unchanged():
+        for options in ([], ["--column=c"]):
+            assert site.undo(*transactions, *options, code=3)["reason"] == "row_image"

@@ -117,7 +117,8 @@ class Conversion:
             values: _Values = [None] * len(images) if source is None else old.values(source)
             is_changed = at < len(self._stages) and self._stages[at]
             columns.append(self._convert_column(at, values, run.rows) if is_changed else values)
-        images = _images(mapped, columns)
+        # With binlog_row_image = MINIMAL, the two images of an update may have no column in common.
+        images = _images(mapped, columns) if columns else [b""] * len(images)
         return run._replace(
             table=mapped, before=run.before and images[: run.rows], after=run.after and images[-run.rows :]
         )
