@@ -147,6 +147,8 @@ def protect(site: Site) -> None:
         site.type(command)
     # The source's rows are older than its first GTID, so the empty candidate has the same GTIDs.
     advice = f"`kingbus replicas add 127.0.0.1:{candidate.port}`"
+    if source.binaries.release.name == "mysql-9.7":  # which has GTIDs from its first start
+        advice = f"`kingbus candidates add 127.0.0.1:{candidate.port} --replace`"
     wait_until(lambda: advice in site.type(primary), 120, "the advice to fill db2", found=lambda: site.type(primary))
     assert re.search(r"^Protected +no$", site.type(primary), re.MULTILINE)
     assert site.type("kingbus source promote db2:3306 || echo refused").endswith("refused\n")
