@@ -102,11 +102,11 @@ def status(replica: Server) -> ReplicaStatus | None:
     """Return the status of the only replication channel, or None if the server is not a replica."""
     mysql = replica.flavor is Flavor.MYSQL
     modern = _has_modern_syntax(replica)
-    # As bytes, because the status of a busy MariaDB replica is not always valid UTF-8.
+    # As bytes: if a MariaDB replica has binlog checksums and its source has none, it may show one in a file's name.
     rows = replica.table("SET character_set_results = binary", "SHOW REPLICA STATUS" if modern else "SHOW SLAVE STATUS")
     if not rows:
         return None
-    row = rows[0]
+    row = {name: one.decode(errors="replace") if isinstance(one, bytes) else one for name, one in rows[0].items()}
     source, word = ("Source", "Replica") if modern else ("Master", "Slave")
     return ReplicaStatus(
         io_running=text(row[f"{word}_IO_Running"]),
