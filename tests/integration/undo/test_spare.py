@@ -236,7 +236,8 @@ def test_cascade_into_a_table_that_the_mistake_then_drops(site):
     site.assert_equals_twin()
     names = site.mistake("SET binlog_format = ROW; DELETE FROM p WHERE id = 3")
     site.with_spare(*names, "--table=d.p", "--accept-cascades")
-    assert "have also changed d.p" in site.with_spare(*names, "--table=d.c")["stderr"]
+    if site.release != "mysql-9.7":  # which logs its cascades, so they are undone already
+        assert "have also changed d.p" in site.with_spare(*names, "--table=d.c")["stderr"]
     site.assert_equals_twin()
 
 
