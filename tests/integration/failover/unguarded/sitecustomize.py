@@ -34,20 +34,16 @@ def replace(owner: Any, name: str, value: object) -> Any:
     return original
 
 
-def ignore_ack_waiters(module: ModuleType) -> None:
-    """Make fencing treat the semi-sync waiter like any other session."""
-    replace(module, "_ACK_WAIT_STATE", "no such state")
-
-
 def kill_ack_waiters_first(module: ModuleType) -> None:
     """Kill the sessions one by one, starting with the semi-sync waiters that block the others."""
 
-    def kill(self: object, sessions: list[Any], deadline: float) -> None:
-        for session in sorted(sessions, key=lambda session: "semi-sync ACK" not in session.state):
-            original(self, [session], deadline)
+    def kill_clients(self: Any, deadline: float) -> None:
+        clients = [one for one in module.read_sessions(self._server) if module.is_or_was_client(one, self.cluster)]
+        for session in sorted(clients, key=lambda session: "semi-sync ACK" not in session.state):
+            self._kill("KILL", [session.id], deadline)
             time.sleep(0.05)
 
-    original = replace(module.MariadbServer, "_kill", kill)
+    replace(module.MariadbServer, "_kill_clients", kill_clients)
 
 
 def skip_recording_polls(module: ModuleType) -> None:
@@ -70,10 +66,7 @@ def intercept_statements(module: ModuleType) -> None:
 PATCHES_BY_GUARD = {
     "": {},
     "lease": {},
-    "together": {
-        "kingbus_node.dbserver.managed.base": ignore_ack_waiters,
-        "kingbus_node.dbserver.managed.mariadb": kill_ack_waiters_first,
-    },
+    "together": {"kingbus_node.dbserver.managed.mariadb": kill_ack_waiters_first},
     "looks": {"kingbus_node.failover.reconciler": skip_recording_polls},
 }
 if GUARD not in PATCHES_BY_GUARD:
