@@ -32,6 +32,7 @@ def shared_stage(request, module_pool, module_directory):
     stage.servers[0].sql(f"INSERT INTO {TABLE} VALUES (0, 0)")
     yield stage
     stage.close()
+    module_pool.close()  # or its replicas would connect to whatever gets a proxy's port next
 
 
 @pytest.fixture

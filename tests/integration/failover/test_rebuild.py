@@ -62,6 +62,7 @@ def stage(request, module_pool, module_directory):
     start_archive(stage, directory)
     yield stage
     stage.close()
+    module_pool.close()  # or its replicas would connect to whatever gets a proxy's port next
 
 
 def start_archive(stage, directory):

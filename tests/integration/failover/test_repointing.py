@@ -38,6 +38,7 @@ def shared_stage(request, module_pool, module_directory):
     Ledger.create(stage.servers[0])
     yield stage
     stage.close()
+    module_pool.close()  # or its replicas would connect to whatever gets a proxy's port next
 
 
 @pytest.fixture

@@ -52,6 +52,7 @@ def stage(request, module_pool, module_directory):
     stage = start_stage(module_pool, request.param, module_directory("stage"))
     yield stage
     stage.close()
+    module_pool.close()  # or its replicas would connect to whatever gets a proxy's port next
 
 
 def test_crashed_source_is_rewound_and_can_be_promoted_again(stage, monkeypatch):
