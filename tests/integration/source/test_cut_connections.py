@@ -41,7 +41,7 @@ def test_cut_source_connection_loses_and_duplicates_nothing(pool: Pool, flavor: 
     )
     chain = Chain(pool, workload, node)
     replica = chain.replica()
-    proxy.cut_after(random_cuts(seed=1, count=SOURCE_CUTS + 1, most=3_000_000))  # a poll may use up one cut
+    proxy.cut_after(random_cuts(seed=1, count=SOURCE_CUTS, most=3_000_000))
     proxy.cut_now()
     with workload.in_background(pause=0.005):
         for seed in itertools.count():
@@ -70,8 +70,7 @@ def test_huge_transaction_survives_repeated_source_cuts(pool: Pool, flavor: Flav
     proxy.cut_now()
     workload.blobs((40_000_000, 10))
     chain.converge(replica)
-    # The connection that polls the source's variables may hold one cut just when the last dump starts.
-    wait_until(lambda: proxy.cut_count >= 4, 60, "the cuts", found=lambda: str(proxy.cut_count))
+    assert proxy.cut_count == 5
     assert_files_equal(chain)
 
 

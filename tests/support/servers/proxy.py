@@ -27,7 +27,7 @@ class CuttingProxy:
         self.connections = 0
         """The number of connections accepted so far."""
         self.cut_count = 0
-        """The number of connections cut at their byte limit so far."""
+        """The number of connections that `cut_after` has cut so far."""
         self._lock = threading.Lock()
         self._cuts: deque[int] = deque()
         self._wanted = b""
@@ -38,9 +38,10 @@ class CuttingProxy:
         threading.Thread(target=self._accept, name=f"proxy-{self.port}", daemon=True).start()
 
     def cut_after(self, cuts: Iterable[int]) -> None:
-        """Cut each new connection after the next number of bytes in `cuts`, counting bytes from the server.
+        """For each number in `cuts`, in order, cut the first new connection that gets as many bytes from the server.
 
-        A connection that ends earlier passes its limit on to the next one. Once `cuts` is used up, nothing is cut.
+        A limit belongs to no connection before that, so a node's idle connections cannot keep it from the dump.
+        A connection that is already past the limit is cut before its next byte.
         """
         with self._lock:
             self._cuts = deque(cuts)
@@ -82,21 +83,17 @@ class CuttingProxy:
                 server.settimeout(None)
                 with self._lock:
                     self._open |= {client, server}
-                    limit = cuts.popleft() if cuts else None
                 upward = threading.Thread(target=self._send_upward, args=(client, server), daemon=True)
                 upward.start()
-                reached = _copy(server, client, limit, self._limit_after_match)
+                _copy(server, client, self._server_filter(cuts))
                 with self._lock:
-                    self.cut_count += reached
-                    if limit is not None and not reached:
-                        cuts.appendleft(limit)
                     self._open -= {client, server}
                 _shutdown(server)
                 _shutdown(client)
                 upward.join()
 
     def _send_upward(self, client: socket.socket, server: socket.socket) -> None:
-        _copy(client, server, None, self._client_filter())
+        _copy(client, server, self._client_filter())
 
     def _client_filter(self) -> Callable[[bytes], int | None]:
         """Return a function that records the bytes of one client, and applies `admits` to them."""
@@ -113,6 +110,21 @@ class CuttingProxy:
 
         return inspect
 
+    def _server_filter(self, cuts: deque[int]) -> Callable[[bytes], int | None]:
+        """Return a function that counts the bytes sent to one client, and applies `cuts` and the match to them."""
+        total = 0
+
+        def inspect(seen: bytes) -> int | None:
+            nonlocal total
+            total += len(seen)
+            with self._lock:
+                if cuts and total >= cuts[0]:
+                    self.cut_count += 1
+                    return max(cuts.popleft() - total, -len(seen))
+            return self._limit_after_match(seen)
+
+        return inspect
+
     def _limit_after_match(self, seen: bytes) -> int | None:
         """Return how many more bytes may pass after `seen`, the server's latest; None for no limit."""
         with self._lock:
@@ -124,24 +136,19 @@ class CuttingProxy:
             return left
 
 
-def _copy(
-    reader: socket.socket,
-    writer: socket.socket,
-    limit: int | None,
-    inspect: Callable[[bytes], int | None] | None = None,
-) -> bool:
-    """Copy until either side closes (False) or `limit` bytes have passed (True).
+def _copy(reader: socket.socket, writer: socket.socket, inspect: Callable[[bytes], int | None]) -> None:
+    """Copy until either side closes or a limit is reached.
 
-    `inspect` sees each chunk, and may return a new limit relative to its end.
+    `inspect` sees each chunk, and may return a limit relative to its end.
     """
     buffer = memoryview(bytearray(_BLOCK))
-    left = limit
+    left: int | None = None
     try:
         while left is None or left > 0:
             count = reader.recv_into(buffer, _BLOCK if left is None else min(_BLOCK, left))
             if count == 0:
                 break
-            found = None if inspect is None else inspect(bytes(buffer[:count]))
+            found = inspect(bytes(buffer[:count]))
             if found is not None:
                 writer.sendall(buffer[: count + min(found, 0)])
                 left = max(found, 0)
@@ -149,10 +156,9 @@ def _copy(
             writer.sendall(buffer[:count])
             left = None if left is None else left - count
     except OSError:
-        return False
+        return
     finally:
         _shutdown(writer)
-    return left == 0
 
 
 def _shutdown(connection: socket.socket) -> None:
