@@ -262,7 +262,8 @@ class Observation:
             return replace(current, options={})
         upstream = own_upstream(self.metadata, endpoint)
         if upstream is None or upstream.user in filtered:
-            polled = (poll.current.upstream for poll in self.polls.values() if poll.current is not None)
+            # Without `current`, the server's polled channel may be one that a rebuild is about to delete.
+            polled = (poll.current.upstream for at, poll in self.polls.items() if poll.current and at != endpoint)
             others = (shared_upstream(self.metadata), *filter(self.is_this_cluster, polled))
             upstream = next((borrowed(other) for other in others if other and other.user not in filtered), None)
         return None if upstream is None else usable(upstream, has_list=has_list)

@@ -17,6 +17,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect, quote
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.servers.compare import differences
@@ -26,7 +27,7 @@ from kingbus_node.demo.servers.replication import executed_gtids, status, wait_c
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util import logging_setup
 from support.failover.faults import promote_with_retry
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv, has_waiting_commit
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv, has_waiting_commit, send_command
 
 ER_OPTION_PREVENTS_STATEMENT = 1290
 TABLE = "shop.orders"
@@ -65,7 +66,17 @@ def start_stage(pool, release, directory, **options):
         f"CREATE TABLE {TABLE} (id INT AUTO_INCREMENT PRIMARY KEY, count INT NOT NULL, note LONGBLOB)",
         f"INSERT INTO {TABLE} VALUES (1, 0, 'first'), (2, 0, 'second'), (3, 0, 'third')",
     )
+    wait_until(lambda: not _rejoin_obstacle(stage, stage.servers[1]), 60, "the leader to store the candidate's account")
     return stage
+
+
+def _rejoin_obstacle(stage, server):
+    """Return why the leader could not point the server at the cluster after a rebuild."""
+    server_id = int(server.value("SELECT @@server_id"))
+    is_mysql = server.flavor is Flavor.MYSQL
+    identity = ServerIdentity(server_id, server.value("SELECT @@server_uuid") if is_mysql else "")
+    body = {"server": stage.name(server), "identity": identity.key, "server_id": server_id}
+    return send_command(stage.cluster.running[0], "POST", "/v1/source/rejoin/check", body)["obstacle"]
 
 
 def roles(stage):

@@ -9,6 +9,7 @@ from unit.failover.leader import Leader, member
 from unit.failover.observations import (
     DB1,
     DB2,
+    DB3,
     GONE,
     MYSQL,
     PROTECTED,
@@ -126,6 +127,16 @@ def test_poll_of_a_replica_that_is_ahead_is_dropped_if_another_node_may_lead(dou
     else:
         leader.cluster.contact = time.monotonic() - 3600
     assert leader._is_comparable(leader.term, endpoint, replica_status(count)) is is_kept
+
+
+@pytest.mark.parametrize(("replica", "is_refused"), [(DB2, True), (DB3, False)])
+def test_rebuild_does_not_count_on_the_channel_that_it_deletes(monkeypatch, replica, is_refused):
+    """Otherwise it would fail for lack of an account after it has replaced the data."""
+    monkeypatch.setattr("kingbus_node.failover.rejoin.plaintext_password", lambda *_: "secret")
+    monkeypatch.setattr("kingbus_node.failover.rejoin.source_identity", lambda _: f"uuid:{UUID1}")
+    status = replica_status()
+    check = check_rejoin(Leader({replica: status}), DB2, status.identity.key, "2")
+    assert (bool(check.obstacle), not check.statements) == (is_refused, is_refused)
 
 
 def test_statements_for_a_mysql_that_cannot_be_polled_are_valid_on_8_4(monkeypatch):
