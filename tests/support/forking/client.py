@@ -94,6 +94,15 @@ def fork_or_execute(command, environment, log):
         return Fork(command, *launcher.request(str(directory / "socket"), command[2:], environment, streams, 0o022))
 
 
+def start_child(command, *, stdin, pass_fds):
+    """Stand in for the `subprocess.Popen` of `util.children`: a restore in the test's process has a serve process."""
+    directory = _find_server(KINGBUS, os.environ) if forks_commands else None
+    if directory is None:
+        return subprocess.Popen(command, stdin=stdin, pass_fds=pass_fds)
+    descriptors = {0: stdin, **{one: one for one in (1, 2, *pass_fds)}}
+    return Fork(command, *launcher.request(str(directory / "socket"), command[2:], os.environ, descriptors, 0o022))
+
+
 class Fork:
     """A process of a fork server, with the part of `subprocess.Popen` that tests need. Thread-safe."""
 

@@ -6,9 +6,11 @@ The report of a failed test includes the end of each of their logs.
 from __future__ import annotations
 
 import signal
+import subprocess
 import threading
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TypeVar
 
 import pymysql
@@ -146,6 +148,14 @@ def _busy_sessions(server: Server) -> str:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     forking.forks_commands = item.get_closest_marker("exec_nodes") is None
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _fork_child_processes() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        stand_in = SimpleNamespace(Popen=forking.start_child, TimeoutExpired=subprocess.TimeoutExpired)
+        patch.setattr("kingbus_node.util.children.subprocess", stand_in)
+        yield
 
 
 def _pool(request: pytest.FixtureRequest, directory: Path) -> Iterator[Pool]:

@@ -21,6 +21,8 @@ from kingbus_node.config.loader import parse
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.errors import RetryLaterError
 
+pytestmark = pytest.mark.exec_nodes
+
 SECONDS = 90.0
 
 

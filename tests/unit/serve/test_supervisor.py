@@ -33,6 +33,8 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.util import logging_setup
 from kingbus_node.util.control import ControlSocket
 
+pytestmark = pytest.mark.exec_nodes
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:

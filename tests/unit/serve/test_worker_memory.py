@@ -15,6 +15,8 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.wire import limits
 
+pytestmark = pytest.mark.exec_nodes
+
 MIB = 1 << 20
 MARGIN = 160 * MIB
 """Allowance for threads, for memory that is counted late or not at all, and for allocator overhead."""
