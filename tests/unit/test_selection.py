@@ -10,7 +10,7 @@ import pytest
 from support import selection
 from support.commands import run
 from support.paths import ROOT
-from support.scheduling import WAITING
+from support.scheduling import WAITING, WaitingWorkerScheduling
 from support.selection import covers, files_of_shard, parse_shard, read_entries
 
 
@@ -34,6 +34,48 @@ def test_waiting_list_names_tests_that_exist():
     for entry in read_entries(WAITING):
         file, _, name = entry.partition("::")
         assert f"def {name or 'test_'}" in (ROOT / file).read_text(), entry
+
+
+class Worker:
+    """What xdist's scheduler needs of a worker."""
+
+    def __init__(self, name):
+        self.gateway, self.shutting_down, self.requested = SimpleNamespace(id=name), False, None
+
+    def send_runtest_some(self, _indices):
+        assert not self.shutting_down
+
+    def send_steal(self, indices):
+        self.requested = indices
+
+    def shutdown(self):
+        self.shutting_down = True
+
+
+@pytest.mark.parametrize(("waiting", "ordinary"), [(0, 20), (1, 20), (5, 40), (40, 5)])
+def test_waiting_worker_gets_no_ordinary_test_and_is_helped_if_it_would_finish_last(waiting, ordinary):
+    tests = [f"tests/test_a.py::test_{number}" for number in range(ordinary)]
+    tests += [f"{read_entries(WAITING)[0]}[{number}]" for number in range(waiting)]
+    scheduler = WaitingWorkerScheduling(SimpleNamespace(getvalue={"tx": ["3*popen"]}.get))
+    ran = {Worker(name): [] for name in "abc"}
+    for worker in ran:
+        scheduler.add_node(worker)
+    for worker in ran:
+        scheduler.add_node_collection(worker, tests)
+    scheduler.schedule()
+    for worker in [*ran] * len(tests):
+        if worker.requested is not None:
+            indices, worker.requested = worker.requested, None
+            scheduler.remove_pending_tests_from_node(worker, indices)
+        if queue := scheduler.node2pending[worker]:
+            ran[worker].append(queue[0])
+            scheduler.mark_test_complete(worker, queue[0])
+
+    assert sorted(index for indices in ran.values() for index in indices) == list(range(len(tests)))
+    assert all(worker.shutting_down for worker in ran)
+    *_, of_waiting_worker = ran.values()
+    assert all(index >= ordinary for index in of_waiting_worker)
+    assert (len(of_waiting_worker) < waiting) == (waiting > ordinary)
 
 
 @pytest.mark.parametrize("count", [1, 2, 7, 12])
