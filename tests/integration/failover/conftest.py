@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
 
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.workload.ledger import Ledger
 
 
@@ -26,7 +27,10 @@ def begin(pool, tmp_path):
 
     def start(release, **arguments):
         made.append(FailoverEnv.start(pool, release, tmp_path / "stage", **arguments))
-        Ledger.create(made[-1].servers[0])
+        source, *candidates = made[-1].servers
+        Ledger.create(source)
+        for candidate in candidates:  # a MariaDB that is killed while it applies DDL may apply and log it twice
+            wait_caught_up(source, candidate)
         return made[-1]
 
     yield start
