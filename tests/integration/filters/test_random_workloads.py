@@ -66,7 +66,7 @@ def test_replicas_get_exactly_the_allowed_tables_and_all_gtids(start, release, s
         with workload.prepared_xa(focus):
             catch_up()
             for replica in replicas.values():
-                replica.proxy.cut_now()
+                replica.proxy.cut_when_idle()
     catch_up()
 
     # The same with compression. A MySQL replica can follow that only by GTID.

@@ -12,6 +12,7 @@ from random import Random
 from typing import BinaryIO
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, MAX_PACKET, EventType
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.zstd import zstd
 from support.servers.raw import COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID
 
@@ -65,6 +66,9 @@ class RecordingProxy:
 
     It cuts a dump after each event with the probability `cut_rate`. It spares the rest of a transaction once an event
     has one of the texts in `spared`. With `whole_statements`, it does not cut between the rows events of a statement.
+
+    A client receives all that precedes a cut: the proxy reads on until the client disconnects. A closed socket would
+    answer a semi-sync acknowledgement with a reset, and the client would lose events up to an arbitrary one.
     """
 
     def __init__(self, target_port: int, seed: int = 0) -> None:
@@ -81,6 +85,7 @@ class RecordingProxy:
         self._target_port = target_port
         self._random = Random(seed)
         self._clients: set[socket.socket] = set()
+        self._idle_cut = threading.Event()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
@@ -93,14 +98,16 @@ class RecordingProxy:
     def event_types(self) -> set[int]:
         return set(map(event_type, list(self.events)))
 
-    def cut_now(self) -> None:
-        for client in list(self._clients):
-            _shutdown(client)
+    def cut_when_idle(self) -> None:
+        """Cut a dump after its next heartbeat. A MariaDB replica may stop if it is cut while it connects."""
+        self._idle_cut.set()
+        wait_until(lambda: not self._idle_cut.is_set(), 60, "a heartbeat", found=lambda: f"{self.cuts} cuts so far")
 
     def close(self) -> None:
         _shutdown(self._listener)  # ends the blocked accept()
         self._listener.close()
-        self.cut_now()
+        for client in list(self._clients):
+            _shutdown(client)
 
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
@@ -118,9 +125,9 @@ class RecordingProxy:
             try:
                 self._forward_responses(server, client, dumping)
             finally:
-                self._clients.discard(client)
-                _shutdown(client)
+                _shutdown(client, socket.SHUT_WR)
                 upward.join()
+                self._clients.discard(client)
 
     def _forward_responses(self, server: socket.socket, client: socket.socket, dumping: threading.Event) -> None:
         prefix, spared = 0, False
@@ -138,6 +145,8 @@ class RecordingProxy:
                     if event_type(event) in HEARTBEATS:
                         self._other.append(payload)
                         self.heartbeats += 1
+                        if cut := self._idle_cut.is_set():
+                            self._idle_cut.clear()
                     else:
                         self.events.append(event)
                         spared = spared and event_type(event) not in _GTIDS
@@ -155,7 +164,8 @@ def _forward_commands(client: socket.socket, server: socket.socket, dumping: thr
         for wire, payload in _packets(stream):
             if wire[3] == 0 and payload[0] in (COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID):
                 dumping.set()
-            server.sendall(wire)
+            with contextlib.suppress(OSError):  # the server may have disconnected first
+                server.sendall(wire)
     _shutdown(server)
 
 
@@ -172,6 +182,6 @@ def _packets(stream: BinaryIO) -> Iterator[tuple[bytes, bytes]]:
             parts = []
 
 
-def _shutdown(connection: socket.socket) -> None:
+def _shutdown(connection: socket.socket, how: int = socket.SHUT_RDWR) -> None:
     with contextlib.suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)
+        connection.shutdown(how)

@@ -1,0 +1,38 @@
+"""The proxy with which the tests of table filters cut dumps between two events."""
+
+from __future__ import annotations
+
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+from support.filters.recording import RecordingProxy
+from support.servers.raw import COM_BINLOG_DUMP
+
+from kingbus_node.binlog.constants import EventType
+
+
+def packet(payload):
+    return len(payload).to_bytes(3, "little") + b"\0" + payload
+
+
+def test_client_that_acknowledges_while_it_reads_gets_all_before_the_cut():
+    request, acknowledgement = packet(bytes([COM_BINLOG_DUMP])), packet(b"\xef" + bytes(8))
+    event = packet(bytes(5) + bytes([EventType.QUERY]) + bytes(1 << 20))
+    with (
+        ThreadPoolExecutor() as threads,
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        closing(RecordingProxy(listener.getsockname()[1])) as proxy,
+        socket.create_connection(("127.0.0.1", proxy.port), timeout=30) as client,
+        listener.accept()[0] as server,
+    ):
+        proxy.cut_rate = 1
+        client.sendall(request)
+        assert server.recv(len(request), socket.MSG_WAITALL) == request
+        threads.submit(server.sendall, event + packet(bytes(30)))
+        received = b""
+        while chunk := client.recv(16384):
+            received += chunk
+            client.sendall(acknowledgement)
+    assert received == event
+    assert proxy.cuts == 1
