@@ -1,8 +1,8 @@
 """``pytest --waiting-worker``: gives the tests in waiting.txt to the last worker, and nothing else.
 
-Those tests wait for timeouts and hardly compute. Among the others they leave a core idle, while one more ordinary
-worker would raise the peak load, and with it the chance that a test misses a deadline. A worker that runs out
-of tests may take some of them.
+Those tests mostly wait for timeouts, and use at most a third of a core. Among the others they leave a core idle, while
+one more ordinary worker would raise the peak load, and with it the chance that a test misses a deadline. A worker that
+runs out of tests may take some of them.
 """
 
 from __future__ import annotations

@@ -15,9 +15,10 @@ from click.testing import CliRunner
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
+from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect, quote
-from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.servers.compare import differences
@@ -26,6 +27,7 @@ from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import executed_gtids, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util import logging_setup
+from kingbus_node.util.addresses import Address
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv, has_waiting_commit, send_command
 
@@ -72,10 +74,9 @@ def start_stage(pool, release, directory, **options):
 
 def _rejoin_obstacle(stage, server):
     """Return why the leader could not point the server at the cluster after a rebuild."""
-    server_id = int(server.value("SELECT @@server_id"))
-    is_mysql = server.flavor is Flavor.MYSQL
-    identity = ServerIdentity(server_id, server.value("SELECT @@server_uuid") if is_mysql else "")
-    body = {"server": stage.name(server), "identity": identity.key, "server_id": server_id}
+    with closing(Login("root").connect(Address("127.0.0.1", server.port))) as connection:
+        identity = read_identity(connection)
+    body = {"server": stage.name(server), "identity": identity.key, "server_id": identity.server_id}
     return send_command(stage.cluster.running[0], "POST", "/v1/source/rejoin/check", body)["obstacle"]
 
 
