@@ -10,10 +10,7 @@ from support.filters.recording import RecordingProxy
 from support.servers.raw import COM_BINLOG_DUMP
 
 from kingbus_node.binlog.constants import EventType
-
-
-def packet(payload):
-    return len(payload).to_bytes(3, "little") + b"\0" + payload
+from kingbus_node.wire.clone import packet
 
 
 def test_client_that_acknowledges_while_it_reads_gets_all_before_the_cut():

@@ -76,6 +76,7 @@ class RecordingProxy:
         self.spared: list[bytes] = []
         self.whole_statements = False
         self.cuts = 0
+        """The number of random cuts."""
         self.heartbeats = 0
         self.events: list[bytes] = []
         """The events of all dumps, without heartbeats."""
@@ -153,9 +154,9 @@ class RecordingProxy:
                         spared = spared or any(one in event[:1000] for one in self.spared)
                         cut = not spared and self._random.random() < self.cut_rate
                         cut = cut and not (self.whole_statements and _has_more_rows(event))
+                        self.cuts += cut
                 client.sendall(wire)
                 if cut:
-                    self.cuts += 1
                     return
 
 
