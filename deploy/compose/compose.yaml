@@ -2,7 +2,7 @@
 name: kingbus
 
 x-node: &node
-  image: kingbus:0.4.0
+  image: kingbus:0.5.0
   build:
     context: ../..
   restart: unless-stopped

@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   minAvailable: 1
@@ -30,7 +30,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -42,7 +42,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [kingbus.io]
@@ -126,7 +126,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [storage.k8s.io]
@@ -143,7 +143,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -161,7 +161,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -178,7 +178,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kingbus-operator}
 subjects:
@@ -193,7 +193,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kingbus-operator-storage}
 subjects:
@@ -210,7 +210,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 rules:
   - apiGroups: [coordination.k8s.io]
@@ -231,7 +231,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: kingbus-operator-lease}
 subjects:
@@ -247,7 +247,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   selector:
@@ -267,7 +267,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   replicas: 2
@@ -283,7 +283,7 @@ spec:
         app.kubernetes.io/instance: kingbus
         app.kubernetes.io/component: operator
         app.kubernetes.io/part-of: kingbus
-        app.kubernetes.io/version: "0.4.0"
+        app.kubernetes.io/version: "0.5.0"
         app.kubernetes.io/managed-by: kustomize
     spec:
       serviceAccountName: kingbus-operator
@@ -296,7 +296,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: kingbus:0.4.0
+          image: kingbus:0.5.0
           imagePullPolicy: IfNotPresent
           command: [kingbus-operator]
           args:
@@ -308,7 +308,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # The default for spec.image.
             - name: KINGBUS_OPERATOR_IMAGE
-              value: kingbus:0.4.0
+              value: kingbus:0.5.0
             - name: KINGBUS_OPERATOR_PORT
               value: "8081"
             - name: KINGBUS_OPERATOR_CLUSTER_DOMAIN
@@ -378,7 +378,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -422,7 +422,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -631,7 +631,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -657,7 +657,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -691,7 +691,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   matchConstraints:
@@ -722,7 +722,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-leader-services
@@ -737,7 +737,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-secrets
@@ -752,7 +752,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-sizes
@@ -767,7 +767,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-filters
@@ -782,7 +782,7 @@ metadata:
     app.kubernetes.io/instance: kingbus
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: kingbus
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-passwords

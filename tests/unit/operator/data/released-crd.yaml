@@ -356,7 +356,7 @@ spec:
                     properties:
                       mode:
                         description: 'Off: no promotion. Manual: promote with `kingbus source promote`. Automatic: also fail
-                          over when the source is unreachable or its commits stand still (MySQL only).'
+                          over when the source is unreachable or its commits stand still.'
                         type: string
                         enum:
                         - 'Off'
@@ -393,9 +393,49 @@ spec:
                           - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
                             message: 'host must not include a port: set the field port instead'
                             fieldPath: .host
+                      readReplicas:
+                        description: Servers that are managed like candidates and take reads, but are never promoted. Images
+                          of earlier releases do not accept it.
+                        type: array
+                        maxItems: 15
+                        items:
+                          type: object
+                          properties:
+                            host:
+                              description: Host name or IP address, without a port.
+                              type: string
+                              pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                              minLength: 1
+                              maxLength: 253
+                            port:
+                              description: TCP port.
+                              type: integer
+                              minimum: 1
+                              maximum: 65535
+                              format: int64
+                              default: 3306
+                          required:
+                          - host
+                          x-kubernetes-validations:
+                          - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                            message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                            fieldPath: .host
+                          - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                            message: 'host must not include a port: set the field port instead'
+                            fieldPath: .host
+                      maxReadLag:
+                        description: 'How far a replica may be behind the log before it leaves the Service <name>-read. Default:
+                          10s. Images of earlier releases do not accept it.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
+                      readFromSource:
+                        description: 'Whether the Service <name>-read leads to the source while no replica takes reads. Default:
+                          true. Images of earlier releases do not accept it.'
+                        type: boolean
                       revision:
-                        description: Raised by `kubectl kingbus candidates`. While it is set, the endpoints and candidates
-                          can change only together with a higher number, so that an outdated manifest is refused.
+                        description: Raised by `kubectl kingbus candidates`. While it is set, the lists of servers can change
+                          only together with a higher number, so that an outdated manifest is refused.
                         type: integer
                         minimum: 1
                         format: int64
@@ -406,8 +446,8 @@ spec:
                         maxLength: 24
                         default: 10s
                       stalledAfter:
-                        description: 'How long commits may stand still before automatic failover starts: at least 5s. Default:
-                          30s. Images of earlier releases do not accept it.'
+                        description: 'How long commits may stand still, or a MariaDB source may be silent, before automatic
+                          failover starts: at least 5s. Default: 30s. Images of earlier releases do not accept it.'
                         type: string
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
@@ -421,6 +461,73 @@ spec:
                         - Clean
                         - Rewind
                         default: Manual
+                      autoFill:
+                        description: Fill each listed server that is empty, and make it a replica. A server that has data
+                          is never changed. It needs tls.mode VerifyIdentity, or getPublicKey. Ignored with mode Off.
+                        type: object
+                        properties:
+                          credentialsSecretRef:
+                            description: Secret with the keys username and password of an administrator, such as root. The
+                              login must work on the source and on a new, empty server. Only the Job gets it, and the nodes
+                              do not.
+                            type: object
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                type: string
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                minLength: 1
+                                maxLength: 253
+                              username:
+                                description: The account's name, for a Secret that holds only its password.
+                                type: string
+                                pattern: ^\S([^\r\n]*\S)?$
+                                minLength: 1
+                                maxLength: 80
+                              usernameKey:
+                                description: 'The Secret''s key with the account''s name. Default: username.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                              passwordKey:
+                                description: 'The Secret''s key with the password. Default: password. With this field, username
+                                  or usernameKey, pods get none of the Secret''s other passwords.'
+                                type: string
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                minLength: 1
+                                maxLength: 253
+                            required:
+                            - name
+                            x-kubernetes-validations:
+                            - rule: '!has(self.username) || !has(self.usernameKey)'
+                              message: 'username and usernameKey exclude each other: remove one of them'
+                              fieldPath: .usernameKey
+                          toolImage:
+                            description: An image with the mysql or mariadb client, which loads a dump. Use the image of your
+                              servers.
+                            type: string
+                            pattern: ^\S+$
+                            minLength: 1
+                            maxLength: 512
+                          user:
+                            description: 'The user with which a filled server replicates from the cluster: a key of access.usersSecretRef.'
+                            type: string
+                            pattern: ^[a-zA-Z0-9_-][-a-zA-Z0-9_.]*$
+                            maxLength: 80
+                            default: repl
+                          resources:
+                            description: 'Resource requests and limits of the Job''s containers. Default: 100m CPU and 256Mi
+                              requested.'
+                            properties: {claims: {items: {properties: {name: {type: string}, request: {type: string}}, type: object},
+                                type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object},
+                              requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}}
+                            type: object
+                            nullable: true
+                        required:
+                        - credentialsSecretRef
+                        - toolImage
+                        nullable: true
                       keepKeys:
                         description: Set by `kubectl kingbus candidates` when it adds a public key. Removing one of source.publicKeys
                           then needs a higher revision too.
@@ -470,6 +577,14 @@ spec:
                     - rule: '!has(self.stalledAfter) || self.stalledAfter.matches(''[1-9][0-9mhdw]|[5-9]s'')'
                       message: source.failover.stalledAfter must be at least 5s
                       fieldPath: .stalledAfter
+                    - rule: '!has(self.maxReadLag) || self.maxReadLag.matches(''[1-9]'')'
+                      message: source.failover.maxReadLag must be at least 1s
+                      fieldPath: .maxReadLag
+                    - rule: '!has(oldSelf.revision) || (has(self.revision) && self.revision > oldSelf.revision) || (has(self.readReplicas)
+                        ? has(oldSelf.readReplicas) && self.readReplicas == oldSelf.readReplicas : !has(oldSelf.readReplicas))'
+                      message: 'this would undo `kubectl kingbus candidates`: copy source.failover from `kubectl get blc -o
+                        yaml`. To change readReplicas, also raise failover.revision'
+                      fieldPath: .readReplicas
                     default:
                       mode: 'Off'
                       candidates: []
@@ -499,6 +614,10 @@ spec:
                   message: 'with failover, source.endpoints must name exactly one server: keep the current source there, and
                     move the others to failover.candidates'
                   fieldPath: .endpoints
+                - rule: '!has(self.failover.autoFill) || self.tls.mode == ''VerifyIdentity'' || self.getPublicKey'
+                  message: 'source.failover.autoFill must verify a new server, whose public key is not known yet: give the
+                    servers certificates from a CA and set source.tls.mode to VerifyIdentity. On a trusted network, set getPublicKey'
+                  fieldPath: .failover
                 - rule: self.failover.mode == 'Off' || self.semiSync
                   message: 'source.failover needs source.semiSync, without which a failover can lose commits: set it to true'
                   fieldPath: .semiSync
@@ -997,9 +1116,19 @@ spec:
                         type: string
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         maxLength: 24
+                      maxBlockingTime:
+                        description: 'A backup stops if it blocks another session, such as an ALTER TABLE, for longer than
+                          this. The job starts it again after 5 minutes. At least 1s. Default: 10s.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
                       pruneBinlogs:
                         description: Also delete the archived binlogs that no kept backup and no reader needs. The job then
                           gets the admin token, to ask the nodes for their readers.
+                        type: boolean
+                      verifyCandidates:
+                        description: After the backup, compare each failover candidate with the source. One that differs cannot
+                          be promoted, and fails the job. The job then gets the admin token, to record the results.
                         type: boolean
                       connections:
                         description: 'How many connections read the dump''s snapshot. Default: 4.'
@@ -1119,6 +1248,11 @@ spec:
                         type: string
                         pattern: ^[A-Za-z0-9-]{1,64}$
                     nullable: true
+                  continueArchive:
+                    description: If archive.url already holds binlogs, bootstrap from them, and route applications to no server
+                      until you have restored the database or chosen to start a new history. This keeps an empty database
+                      from replacing a lost one. Off by default.
+                    type: boolean
                 nullable: true
               services:
                 description: The Services for replicas.
@@ -1921,6 +2055,9 @@ spec:
               message: 'replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below
                 it'
               fieldPath: .replicas
+            - rule: '!has(self.source.failover.autoFill) || has(self.access.usersSecretRef)'
+              message: 'source.failover.autoFill needs a user with which a filled server replicates: set access.usersSecretRef'
+              fieldPath: .access
             - rule: '!has(self.source.serverId) || !has(self.access.serverId) || self.source.serverId != self.access.serverId'
               message: 'source.serverId and access.serverId must differ: the source sees the first, and replicas see the second'
               fieldPath: .access
@@ -2118,8 +2255,8 @@ spec:
                   - server
                   - message
               conditions:
-                description: Ready, QuorumHealthy, SourceConnected, Progressing and Degraded. With source.failover also Protected
-                  and SourceRoutable, and with an archive also Archived.
+                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded and Healthy. With source.failover
+                  also Protected and SourceRoutable, with its autoFill also Filled, and with an archive also Archived.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:
@@ -2129,8 +2266,8 @@ spec:
                   type: object
                   properties:
                     type:
-                      description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable
-                        or Archived.
+                      description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable,
+                        Filled, Archived or Healthy.
                       type: string
                       maxLength: 316
                     status:
