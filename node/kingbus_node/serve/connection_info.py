@@ -35,6 +35,7 @@ class ConnectionInfo:
     compression_level: int = 0
     client_name: str = ""  # of the client library, from the connection attributes; '' if not sent
     client_version: str = ""  # likewise
+    program_name: str = ""  # of the program that uses the library; likewise
     privileges: Privileges = ALL  # as of the login
     require_tls: bool = False  # whether the user must use TLS, as of the login
     tables: TableFilter | None = None  # the user's filter, as of the start of the current command

@@ -315,6 +315,7 @@ class ClientSession:
     def _record_client(self, attributes: dict[str, str]) -> None:
         self.info.client_name = attributes.get("_client_name", "")[: limits.CLIENT_TEXT]
         self.info.client_version = attributes.get("_client_version", "")[: limits.CLIENT_TEXT]
+        self.info.program_name = attributes.get("program_name", "")[: limits.CLIENT_TEXT]
 
     def _choose_compression(self, response: HandshakeResponse) -> Compression | None:
         """Choose the compression that both sides support, or None. Like MySQL, prefer zlib to zstd."""
