@@ -47,13 +47,16 @@ def make_event(
     return with_checksum(event) if checksum else event
 
 
-def rotate_event(name: str, *, server_id: int, checksum: bool, position: int = FIRST_POSITION) -> bytes:
+def rotate_event(
+    name: str, *, server_id: int, checksum: bool, position: int = FIRST_POSITION, timestamp: int = 0
+) -> bytes:
     """Build the artificial ROTATE that gives a replica the file and position of the next event."""
     return make_event(
         EventType.ROTATE,
         _U64.pack(position) + name.encode(),
         server_id=server_id,
         checksum=checksum,
+        timestamp=timestamp,
         flags=EventFlag.ARTIFICIAL,
     )
 
@@ -90,15 +93,20 @@ def gtid_list_event(
     )
 
 
-def fix_format_description(event: Buffer, *, zero_log_pos: bool = False, zero_create_timestamp: bool = False) -> bytes:
+def fix_format_description(
+    event: Buffer, *, zero_log_pos: bool = False, zero_create_timestamp: bool = False, timestamp: int | None = None
+) -> bytes:
     """Prepare a FORMAT_DESCRIPTION for sending: clear the "in use" flag and recompute the checksum.
 
     `zero_log_pos`: for a dump that starts in the middle of the file.
     `zero_create_timestamp`: keep the replica from assuming a source restart and dropping its temporary tables.
+    `timestamp`: replaces the time in the event's header.
     """
     has_checksum = FormatDescription.parse(event).checksum is not ChecksumAlgorithm.UNDEFINED
     out = bytearray(event)
     out[_FLAGS_AT] &= 0xFF ^ EventFlag.BINLOG_IN_USE
+    if timestamp is not None:
+        out[:4] = timestamp.to_bytes(4, "little")
     if zero_log_pos:
         out[_LOG_POS_AT : _LOG_POS_AT + 4] = bytes(4)
     if zero_create_timestamp:

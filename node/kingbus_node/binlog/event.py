@@ -145,17 +145,19 @@ class FormatDescription:
     server_version: str
     checksum: ChecksumAlgorithm
     """The algorithm for the following events. This event has a checksum unless the algorithm is UNDEFINED."""
+    create_timestamp: int
+    """Not 0 only in the first file after the server has started."""
 
     @classmethod
     def parse(cls, event: Buffer) -> FormatDescription:
         checksum = format_checksum(event)
         header, body = _split_event(event, checksum is not ChecksumAlgorithm.UNDEFINED, EventType.FORMAT_DESCRIPTION)
-        binlog_version, version, _, length = _FORMAT.unpack_from(body.view, body.skip(_FORMAT.size, "header"))
+        binlog_version, version, created, length = _FORMAT.unpack_from(body.view, body.skip(_FORMAT.size, "header"))
         if binlog_version != 4:
             raise BinlogError(f"expected binlog version 4 (MySQL 5.0 and later), found {binlog_version}", HEADER_LENGTH)
         if length != HEADER_LENGTH:
             raise BinlogError(f"expected event headers of {HEADER_LENGTH} bytes, found {length}", body.at - 1)
-        return cls(header, _text(version.split(b"\0", 1)[0]), checksum)
+        return cls(header, _text(version.split(b"\0", 1)[0]), checksum, created)
 
     @property
     def flavor(self) -> Flavor:

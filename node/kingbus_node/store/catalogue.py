@@ -58,6 +58,11 @@ class FileInfo:
         """The number of bytes stored: less than `end_pos` if the source skipped some."""
         return self.end_pos - self.skipped
 
+    @property
+    def is_renamed(self) -> bool:
+        """Whether replicas see it under another name than its source gave it."""
+        return self.name != self.source_name
+
     def to_row(self) -> list[int | str]:
         """Return the fields as archive objects and RPCs carry them. ``FileInfo(*row)`` must reverse this."""
         return [self.id, self.name, self.source_name, self.start_index, self.end_pos, self.closed, self.skipped]

@@ -71,6 +71,7 @@ class DumpRequest:
     `file`: up to the first NUL; '' for the first file. Invalid UTF-8 is replaced, and so matches no file.
     `position`: in bytes; 32 bits in a FILE dump, 64 in a GTID dump.
     `gtid_set`: still encoded; b'' in a FILE dump.
+    `file_ends_with_nul`: a FILE dump's name was sent with a terminator, which the protocol does not ask for.
     """
 
     kind: DumpKind
@@ -79,6 +80,7 @@ class DumpRequest:
     file: str
     position: int
     gtid_set: bytes = b""
+    file_ends_with_nul: bool = False
 
     @property
     def non_block(self) -> bool:
@@ -106,7 +108,9 @@ def parse_binlog_dump(arguments: bytes) -> DumpRequest:
     """Parse COM_BINLOG_DUMP: position u32, flags u16, server_id u32, then the file name to the end of the packet."""
     reader = FieldReader(arguments, "COM_BINLOG_DUMP")
     position, flags, server_id = reader.integer(4), reader.integer(2), reader.integer(4)
-    return DumpRequest(DumpKind.FILE, flags, server_id, _decode_name(reader.rest()[: limits.FILE_NAME]), position)
+    name = reader.rest()[: limits.FILE_NAME]
+    terminated = name.endswith(b"\0")
+    return DumpRequest(DumpKind.FILE, flags, server_id, _decode_name(name), position, file_ends_with_nul=terminated)
 
 
 def parse_binlog_dump_gtid(arguments: bytes) -> DumpRequest:

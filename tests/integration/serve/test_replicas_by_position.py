@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import subprocess
 import urllib.request
 from contextlib import closing
 from pathlib import Path
@@ -10,11 +12,12 @@ from pathlib import Path
 import pytest
 from support.servers.chain import Chain
 from support.servers.nodes import NodeProcess
-from support.servers.raw import dump, fetch_files, file_command
+from support.servers.raw import dump, environment, fetch_files, file_command, remote
 from support.servers.repeating import repeating
 from support.servers.switching import follow, restart_receiver, start_candidate, switch_to
+from unit.serve.binlogs import events_of
 
-from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
+from kingbus_node.binlog.constants import FIRST_POSITION, EventType, Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
@@ -43,6 +46,26 @@ def read_position(replica: Server) -> tuple[str, int]:
     now = status(replica)
     assert now is not None
     return now.source_file, now.read_position
+
+
+def check_mysqlbinlog_keeps_positions(chain, copy):
+    """Check that positions after a skipped range are right, in mysqlbinlog's `copy` and when it reads from the node."""
+    binaries = chain.source.binaries
+    commits = [
+        row[4]
+        for row in chain.source.sql(f"SHOW BINLOG EVENTS IN '{files(chain)[-1]['source_name']}'")
+        if text(row[2]) == "Xid"
+    ]
+    for command in ([*remote(binaries, chain.node.port), copy.name], [binaries.binlog, "--no-defaults", copy]):
+        printed = subprocess.run(
+            [*command, f"--stop-position={commits[-2]}"], env=environment(), capture_output=True, check=True
+        )
+        assert int(re.findall(rb"end_log_pos (\d+)", printed.stdout)[-1]) == int(commits[-2])
+    header, *events = (event for event in events_of(copy.read_bytes()) if event[4] != EventType.IGNORABLE)
+    stored_header, *stored = events_of(exported(chain.node, copy.name))
+    assert events == stored
+    assert header[4:-4] == stored_header[4:-4]  # without its time and checksum
+    assert copy.stat().st_size == end_of(chain.source)
 
 
 @pytest.mark.long(but="mariadb")
@@ -89,7 +112,7 @@ def test_replica_by_position_skips_duplicate_range_after_switch(chain: Chain, tm
         cursor.execute("SHOW BINARY LOGS")
         assert [text(value) for value in cursor.fetchall()[-1][:2]] == [file, str(end)]
     fetch_files(moved.source.binaries, moved.node.port, tmp_path / "copy", [file])
-    assert (tmp_path / "copy" / file).read_bytes() == exported(moved.node, file)
+    check_mysqlbinlog_keeps_positions(moved, tmp_path / "copy" / file)
     refused = dump(moved.node.port, file_command(file, end - 4000), ["SET @master_binlog_checksum = 'CRC32'"]).end
     assert refused is not None
     assert b"is not available: the transactions after position" in refused.payload

@@ -63,8 +63,23 @@ def test_replica_skips_gap_by_rotate_and_events_are_unchanged(gap: Gap) -> None:
     assert answer.events == [rotate(4), *gap.before, rotate(gap.end), gap.format, *gap.after]
 
 
-def test_non_replica_client_gets_format_description_only_once(gap: Gap) -> None:
-    assert gap.served.run(by_position()).events == [rotate(4), *gap.before, rotate(gap.end), *gap.after]
+@pytest.mark.parametrize("client", [{}, {"replica": True, "client_name": "go-mysql"}])
+def test_copier_gets_no_rotate_inside_a_file(gap, client):
+    assert gap.served.run(by_position(), **client).events == [rotate(4), *gap.before, *gap.after]
+
+
+def test_mysqlbinlog_gets_every_event_at_its_position(gap):
+    events = gap.served.run(by_position(), program_name="mysqlbinlog").events[1:]
+    assert [event for event in events if event[4] != EventType.IGNORABLE] == [*gap.before, *gap.after]
+    assert events == with_positions(events)
+
+
+@pytest.mark.parametrize("size", [23, 256 * 1024 + 1, 512 * 1024, 3_000_001])
+def test_padding_has_the_size_of_the_gap_and_bounded_events(size):
+    events = list(ArtificialEvents(SERVER_ID, 1, True).padding(100, 100 + size))
+    assert sum(map(len, events)) == size
+    assert max(map(len, events)) < 512 * 1024
+    assert events == with_positions(events, 100)
 
 
 def test_dump_from_either_edge_of_gap_continues_after_it(gap: Gap) -> None:
@@ -111,7 +126,7 @@ def test_dump_from_announced_but_missing_file_continues_with_next(tmp_path: Path
         served.importer.events("binlog.000007", first)
         if follows:
             served.importer.events("binlog.000009", after)
-        answer = served.run(by_position(4, "binlog.000008"))
+        answer = served.run(by_position(4, "binlog.000008"), replica=True)
         assert answer.events[0] == rotate(4 + sum(map(len, first)), "binlog.000007")
         assert answer.events[2:] == ([rotate(4, "binlog.000009"), *after] if follows else [])
         for other in ("binlog.000009", "binlog.000011", "binlog", "other.000008"):
@@ -132,6 +147,6 @@ def test_rotate_with_source_name_of_renamed_file_is_not_sent(tmp_path: Path, hel
         served.importer.events("binlog.000007", own)
         served.importer.events("binlog.100002", other, "binlog.000002")
         served.importer.events("binlog.100003", last, "binlog.000003")
-        answer = served.run(by_gtid(held) if held else by_position())
+        answer = served.run(by_gtid(held) if held else by_position(), replica=True)
     events = [rotate(4, "binlog.000007"), *own, rotate(4, "binlog.100002"), *other[:-1]]
     assert answer.events == [*events, rotate(4, "binlog.100003"), *last[:-1]]

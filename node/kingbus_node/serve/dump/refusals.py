@@ -183,6 +183,13 @@ def skipped_range(flavor: Flavor, file: str, position: int, before: int) -> MySQ
     )
 
 
+def table_ids_changed(file: str) -> MySQLError:
+    """Return the error for a reader that would go on using the table ids of an earlier source."""
+    return NotServingError(
+        f"The source has changed or restarted, and has new table ids. Start a new reader at position 4 of {file}"
+    )
+
+
 # -- table filters and uncompress_events ------------------------------------------------------------------------------
 
 

@@ -15,6 +15,7 @@ from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
 from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.sent_gtids import ReportedState
+from kingbus_node.serve.dump.table_ids import Disconnects
 from kingbus_node.store.shared_runs import SharedRuns
 
 _FEW_DUMPS: Final = 4
@@ -30,6 +31,7 @@ class Registry:
         self, on_add: Callable[[Dump], None] = lambda _: None, on_remove: Callable[[Dump], None] = lambda _: None
     ) -> None:
         self.catch_up = CatchUpLimiter()
+        self.disconnects = Disconnects()
         self.live = LiveLoop()
         self.reported = ReportedState()
         self.shared_runs = SharedRuns(wanted=lambda: self._reading > 1)

@@ -8,8 +8,9 @@ The order of events follows MySQL 9.7.4 and MariaDB 10.11.19:
    a file is served under another name than on its source, its ROTATE is omitted: it has the source's name for the next
    file, so a replica that disconnects right after it would resume in an old file of another source.
 3. After a source switch, the new source skips what the log already has. Replicas count the bytes that they receive, so
-   an artificial ROTATE moves them past the skipped range. A registered replica also gets the FORMAT_DESCRIPTION, which
-   MariaDB forgets at a ROTATE. mysqlbinlog does not get it, because it would restart its copy of the file.
+   an artificial ROTATE moves them past the skipped range. The FORMAT_DESCRIPTION follows, which MariaDB forgets at a
+   ROTATE. Other clients would take those events for the start of a file. mysqlbinlog, which also counts bytes, gets
+   IGNORABLE events of the same size instead. The rest read positions from the events, and get nothing.
 4. A filter skips what the replica has, and inserts events that update its position (`mysql_filter`, `mariadb_filter`).
 5. At the end of the log the dump waits. If the client SET a heartbeat period, a HEARTBEAT is sent after each idle
    period. A non-blocking dump ends with an EOF packet instead.
@@ -21,6 +22,8 @@ The order of events follows MySQL 9.7.4 and MariaDB 10.11.19:
    until a heartbeat is due, the client sends something, the dump is stopped or the loop drops it.
 10. A user with a table filter or `uncompress_events` gets rewritten transactions (`rewriting`). If one, or an event
     of it, was longer than stored, an artificial ROTATE corrects a replica's count before a HEARTBEAT checks it.
+11. Where the source has changed, tools are made to forget its table ids (`table_ids`), and the time in a file's header
+    does not go back (`file_series`). What a client needs for that depends on its kind (`client_kind`).
 
 `LogReader` exposes only complete, committed transactions, so a dump cannot send a partial one. A dump holds one block
 in memory, whatever the event size. A client that does not read blocks only its own thread. Replicas may send semi-sync
@@ -34,20 +37,22 @@ import select
 import time
 from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NoReturn
 
 import numpy as np
 
 from kingbus_node.binlog.build import fix_format_description
 from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, EventType, Flavor
-from kingbus_node.binlog.event import FormatDescription, Heartbeat
+from kingbus_node.binlog.event import EventHeader, FormatDescription, Heartbeat
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.filtering.transactions import NoSuchPlaceError
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
+from kingbus_node.serve.dump.client_kind import ClientKind, client_kind
 from kingbus_node.serve.dump.dump import Dump, StopReason
+from kingbus_node.serve.dump.file_series import header_time, name_counted_back
 from kingbus_node.serve.dump.filters import BlockPlan, Filter
 from kingbus_node.serve.dump.live import LiveDump
 from kingbus_node.serve.dump.live_block import StreamFormat
@@ -68,6 +73,7 @@ from kingbus_node.serve.dump.refusals import (
     retryable_error,
     same_identity_as_source,
     skipped_range,
+    table_ids_changed,
     unknown_file,
     user_changed,
 )
@@ -79,6 +85,7 @@ from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
 from kingbus_node.serve.dump.system_zone import replace_system_zone
+from kingbus_node.serve.dump.table_ids import CachedTableIds, Disconnect
 from kingbus_node.serve.sql.logview import CLUSTERS, cluster_chain
 from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.catalogue import FileInfo
@@ -105,6 +112,7 @@ _UNLOGGED_TIMEOUT: Final = 1.0  # seconds to wait for the source's unlogged GTID
 _MIN_PERIOD: Final = 0.001  # seconds; also a replica's minimum SOURCE_HEARTBEAT_PERIOD
 _MAX_POLL_MS: Final = 2**31 - 1  # a heartbeat period can be longer: up to 4294967 s
 _INPUT_INTERVAL: Final = 0.2  # seconds between reads of a live dump's acknowledgements, which only the status uses
+_CHECKPOINT_PAUSE: Final = 10.0  # seconds for `Disconnect.AFTER_CHECKPOINT`
 _MAX_SHARED_LEVEL: Final = 6  # of zstd; higher levels are slow enough to delay the other dumps of the shared loop
 
 
@@ -179,6 +187,8 @@ class _Stream:
         self._settings = settings
         self._source = source
         self._registry = registry
+        self._client = client_kind(info, request)
+        self._table_ids = CachedTableIds(dump, self._client, registry.disconnects)
         self._catching_up = False
         self._flavor = flavor
         period = max(info.int_variable("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
@@ -194,7 +204,8 @@ class _Stream:
         self._in_transaction = False  # the cursor is, or may be, within a transaction
         self._position = FIRST_POSITION  # the end of the data sent from the current file
         self._format = b""  # the current file's FORMAT_DESCRIPTION
-        self._renamed = False  # the current file has another name on its source
+        self._file: FileInfo | None = None  # the current file, as it was when the dump entered it
+        self._disconnect = Disconnect.NO  # whether the dump ends after the current file's header
         self._event_left = 0  # remaining bytes of the event being sent
         self._next_input = 0.0  # when a live dump may next be woken by input, by time.monotonic
         self._last_size = 0  # of the last event that was sent
@@ -296,17 +307,20 @@ class _Stream:
             self._rewriting = Rewriting(
                 rewriter, self._dump, self._reader, self._out, self._artificial, self._pause, self._settings.system_zone
             )
+        name = request.file
+        if self._client is ClientKind.CANAL_SEARCH and request.position == FIRST_POSITION:
+            name = name_counted_back(self._reader, name)
         if self._flavor is Flavor.MYSQL:
             if request.kind is DumpKind.GTID:
                 return start_by_gtid_set(self._reader, request, self._artificial)
-            return start_at_position(self._reader, self._flavor, request.file, request.position, None)
+            return start_at_position(self._reader, self._flavor, name, request.position, None)
         annotate = bool(request.flags & DumpFlag.MARIADB_ANNOTATE_ROWS)
         connect_state = info.text_variable("slave_connect_state")
         if connect_state is not None:
             return start_by_gtid_position(self._reader, info, self._artificial, connect_state, annotate=annotate)
         capability = info.int_variable("mariadb_slave_capability") or 0
         filter_ = MariadbFilter(self._artificial, annotate=annotate, capability=capability)
-        return start_at_position(self._reader, self._flavor, request.file, request.position, filter_)
+        return start_at_position(self._reader, self._flavor, name, request.position, filter_)
 
     def _begin(self, start: Start) -> Cursor:
         """Send the events that precede the first requested one, and return a cursor at that event."""
@@ -325,7 +339,7 @@ class _Stream:
             if block is None or not block.starts_file:
                 raise PurgedError(f"the start of binlog file {start.file.id} was purged")
             self._enter_file(start.file, start.position)
-            self._send_format(BlockView.of(block).event(0), mid_file=start.mid_file)
+            self._send_format(start.file, BlockView.of(block).event(0), mid_file=start.mid_file)
         except PurgedError:
             raise self._purged_error() from None
         finally:
@@ -359,24 +373,30 @@ class _Stream:
         """Return the error for binlogs that were purged during the dump. It is retryable if the archive has entries."""
         return shutting_down() if self._reader.has_remote_entries else self._at.fatal_error("could not find next log")
 
-    def _enter_file(self, file: FileInfo, position: int) -> None:
+    def _enter_file(self, file: FileInfo, position: int, timestamp: int = 0) -> None:
         """Make `file` the current file and send its ROTATE."""
         self._artificial.file = self._at.file = self._dump.file = file.name
         self._dump.position = position
-        self._renamed = file.name != file.source_name
-        self._send_rotate(position)
+        self._file = file
+        self._send_rotate(position, timestamp)
 
-    def _send_rotate(self, position: int) -> None:
+    def _send_rotate(self, position: int, timestamp: int = 0) -> None:
         """Send an artificial ROTATE with the position of the next event."""
         self._position = position
-        self._out.add_event(self._artificial.rotate(position))
+        self._out.add_event(self._artificial.rotate(position, timestamp))
         if self._filter is not None:
             self._filter.start_file()
 
     def _skip_to(self, position: int) -> None:
-        """Move the replica past a range that a new source skipped because the log already had it (rule 3)."""
-        self._send_rotate(position)
-        self._repeat_format()
+        """Move the client past a range that a new source skipped because the log already had it (rule 3)."""
+        if self._client is ClientKind.REPLICA:
+            self._send_rotate(position)
+            self._repeat_format()
+        elif self._client is ClientKind.MYSQLBINLOG:
+            for event in self._artificial.padding(self._position, position):
+                self._out.add_event(event)
+                self._flush()
+        self._position = position
 
     def _repeat_format(self) -> None:
         if self._dump.info.registration is not None:
@@ -385,13 +405,13 @@ class _Stream:
     def _add_artificial(self, event: bytes) -> None:
         """Queue an event that gives the client its position (rule 10)."""
         dump = self._dump
-        if dump.overrun and dump.info.registration is not None and event[4] in _HEARTBEATS:
+        if dump.overrun and self._client is ClientKind.REPLICA and event[4] in _HEARTBEATS:
             dump.overrun = False
             self._out.add_event(self._artificial.rotate(Heartbeat.parse(event, self._artificial.checksum).position))
             self._repeat_format()
         self._out.add_event(event)
 
-    def _send_format(self, event: bytes, *, mid_file: bool) -> None:
+    def _send_format(self, file: FileInfo, event: bytes, *, mid_file: bool) -> None:
         """Send a file's FORMAT_DESCRIPTION."""
         self._format = event
         description = FormatDescription.parse(event)
@@ -404,7 +424,12 @@ class _Stream:
             raise checksum_unknown(self._at)
         self._artificial.checksum = has_checksum
         clears_created = mid_file or (self._filter is not None and self._filter.clears_created)
-        self._out.add_event(fix_format_description(event, zero_log_pos=mid_file, zero_create_timestamp=clears_created))
+        timestamp = header_time(self._reader, file, description.header.timestamp, self._client)
+        self._out.add_event(
+            fix_format_description(
+                event, zero_log_pos=mid_file, zero_create_timestamp=clears_created, timestamp=timestamp
+            )
+        )
 
     # -- streaming -----------------------------------------------------------------------------------------------------
 
@@ -425,12 +450,23 @@ class _Stream:
             self._dump.index = cursor.next_index - 1  # includes entries without events
             return self._wait_at_end(cursor)
         self._flush()
+        if self._disconnect is not Disconnect.NO:
+            self._end_for_new_table_ids()
         if block.complete:
             record = block.records[-1]
             self._record_progress(block.last_index, int(record["end_pos"]), int(record["timestamp"]))
             if more and not self._catching_up:
                 self._go_live(cursor)
         return more
+
+    def _end_for_new_table_ids(self) -> NoReturn:
+        """End the dump of a client that forgets table ids in no other way (rule 11)."""
+        if self._disconnect is Disconnect.AFTER_CHECKPOINT:
+            deadline = time.monotonic() + _CHECKPOINT_PAUSE
+            while self._dump.stop is None and (remaining := deadline - time.monotonic()) > 0:
+                self._wait(remaining)
+                self._dump.wakeup.clear()
+        raise table_ids_changed(self._artificial.file)
 
     def _read(self, cursor: Cursor) -> Block | None:
         """Read the next block. On a failure in the middle of an event, abort the connection.
@@ -514,6 +550,7 @@ class _Stream:
         cursor.seek(live_dump.next_index)
         dump.channel.flush()
         if (block := live_dump.last_block) is not None:
+            self._table_ids.record_live_transactions()
             self._last_sent, self._last_size = live_dump.last_sent, block.last_event_size
             self._record_progress(live_dump.next_index - 1, block.end_pos, block.timestamp)
         if has_input:
@@ -561,17 +598,12 @@ class _Stream:
             self._last_size = view.size(len(view) - 1)
         self._event_left = view.remaining_bytes(self._event_left)
         if block.starts_file:
-            file = self._reader.file(block.file_id)
-            self._check_log_reset()
-            self._check_gap(file)
-            chain = self._dump.info.text_variable(CLUSTERS)
-            if chain is not None and chain != cluster_chain(self._reader.metadata()):
-                self._flush()
-                raise shutting_down()  # the client is another cluster, and must repeat its check for a replication loop
-            self._enter_file(file, FIRST_POSITION)
-            self._send_format(view.event(0), mid_file=False)
+            self._start_file(self._reader.file(block.file_id), view.event(0))
+            if self._disconnect is not Disconnect.NO:
+                return False
         elif not block.payload_start and block.position != self._position:
             self._skip_to(block.position)
+        self._table_ids.record_block(view)
         if (zone := self._settings.system_zone) is not None and not replace_system_zone(view, zone):
             self._flush()
             raise self._at.fatal_error(
@@ -582,7 +614,7 @@ class _Stream:
             self._filter = None
         if self._settings.finite:
             self._check_own_server_id(view, plan)
-        if self._renamed and view.ends_file and view.types[-1] == EventType.ROTATE:
+        if view.ends_file and view.types[-1] == EventType.ROTATE and self._file is not None and self._file.is_renamed:
             plan = plan or BlockPlan(np.ones(len(view), np.bool_), carried=True)
             plan.keep[-1] = False
         if self._rewriting is not None:
@@ -599,6 +631,23 @@ class _Stream:
             whole = Selection(block.data, view.data, view.starts, packets, [start], [len(block.data)])
             self._out.add_stored(whole, request_ack=self._wants_ack(view))
         return True
+
+    def _start_file(self, file: FileInfo, format_event: bytes) -> None:
+        """Check that the client may go on to `file`, and send its ROTATE and FORMAT_DESCRIPTION."""
+        self._check_log_reset()
+        self._check_gap(file)
+        state = self._reader.state()
+        chain = self._dump.info.text_variable(CLUSTERS)
+        if chain is not None and chain != cluster_chain(state.metadata):
+            self._flush()
+            raise shutting_down()  # the client is another cluster, and must repeat its check for a replication loop
+        previous = self._file
+        timestamp = 0
+        if self._table_ids.needs_timed_rotate(previous, is_newest=file.id == state.file_id):
+            timestamp = header_time(self._reader, file, EventHeader.parse(format_event).timestamp, self._client)
+        self._enter_file(file, FIRST_POSITION, timestamp)
+        self._send_format(file, format_event, mid_file=False)
+        self._disconnect = self._table_ids.disconnect_at(previous, file, format_event)
 
     def _check_own_server_id(self, view: BlockView, plan: BlockPlan | None) -> None:
         """Fail if an event to send has the client's own server_id, because the client would silently skip it."""
