@@ -13,7 +13,7 @@ The order of events follows MySQL 9.7.4 and MariaDB 10.11.19:
    IGNORABLE events of the same size instead. The rest read positions from the events, and get nothing.
 4. A filter skips what the replica has, and inserts events that update its position (`mysql_filter`, `mariadb_filter`).
 5. At the end of the log the dump waits. If the client SET a heartbeat period, a HEARTBEAT is sent after each idle
-   period. A non-blocking dump ends with an EOF packet instead.
+   period. A non-blocking dump ends with an EOF packet instead, if it need not wait for the source's end (`may_end`).
 6. An error ends the stream. The caller sends the error packet.
 7. At an accepted gap between two files (transactions that a new source had purged), only clients known to have those
    transactions continue. A client that uses file and position gets an error with the GTIDs and where to resume.
@@ -35,6 +35,7 @@ from __future__ import annotations
 import math
 import select
 import time
+from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Final, NoReturn
@@ -113,6 +114,7 @@ _MIN_PERIOD: Final = 0.001  # seconds; also a replica's minimum SOURCE_HEARTBEAT
 _MAX_POLL_MS: Final = 2**31 - 1  # a heartbeat period can be longer: up to 4294967 s
 _INPUT_INTERVAL: Final = 0.2  # seconds between reads of a live dump's acknowledgements, which only the status uses
 _CHECKPOINT_PAUSE: Final = 10.0  # seconds for `Disconnect.AFTER_CHECKPOINT`
+_END_INTERVAL: Final = 0.25  # seconds between calls of `may_end` while the log does not grow
 _MAX_SHARED_LEVEL: Final = 6  # of zstd; higher levels are slow enough to delay the other dumps of the shared loop
 
 
@@ -144,18 +146,19 @@ def run_dump(
     settings: DumpSettings,
     registry: Registry,
     source: AskSource | None = None,
+    may_end: Callable[[int], bool] | None = None,
 ) -> None:
     """Stream events until the client disconnects or the dump is stopped. The connection cannot be reused.
 
     Raises `MySQLError` for an error to send to the client (in packet number `channel.sequence`), `DisconnectedError` or
     `PeerTimeoutError` if the client is gone, and `StoreError` if the log cannot be read. `source` is asked about data
-    that is not in the log.
+    that is not in the log. `may_end` tells whether a non-blocking dump is complete after the entry with a given index.
     """
     channel.set_write_timeout(info.write_timeout)
     dump = Dump(info, channel, request, time.time())
     registry.add(dump)
     try:
-        _Stream(dump, reader, settings, source, registry).run()
+        _Stream(dump, reader, settings, source, registry, may_end).run()
     except RetryLaterError:
         raise shutting_down() from None
     except CorruptLogError as exc:
@@ -172,7 +175,13 @@ class _Stream:
     """Sends the events of one binlog dump, from finding its start to its end. Used by the connection's thread only."""
 
     def __init__(
-        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskSource | None, registry: Registry
+        self,
+        dump: Dump,
+        reader: LogReader,
+        settings: DumpSettings,
+        source: AskSource | None,
+        registry: Registry,
+        may_end: Callable[[int], bool] | None,
     ) -> None:
         request, info = dump.request, dump.info
         flavor = reader.state().flavor
@@ -187,6 +196,7 @@ class _Stream:
         self._settings = settings
         self._source = source
         self._registry = registry
+        self._may_end = may_end
         self._client = client_kind(info, request)
         self._table_ids = CachedTableIds(dump, self._client, registry.disconnects)
         self._catching_up = False
@@ -488,7 +498,7 @@ class _Stream:
         if event is not None:
             self._add_artificial(event)
         if self._dump.request.non_block:
-            return self._finish()
+            return self._finish_if_complete()
         self._flush()
         if self._go_live(cursor):
             return True
@@ -498,6 +508,17 @@ class _Stream:
         remaining = self._last_sent + self._period - time.monotonic()
         if remaining > 0 and self._wait(remaining):
             return True
+        self._heartbeat_if_due(self._position)
+        return True
+
+    def _finish_if_complete(self) -> bool:
+        """End a non-blocking dump and return False, or wait a moment for the events that it still lacks."""
+        if self._may_end is None:
+            return self._finish()
+        self._flush()
+        if self._may_end(self._dump.index):
+            return self._finish()
+        self._wait(_END_INTERVAL)
         self._heartbeat_if_due(self._position)
         return True
 
@@ -780,6 +801,8 @@ class _Stream:
                 raise duplicate_replica_error(self._at)
             case StopReason.NOT_SERVING:
                 raise shutting_down()
+            case StopReason.SHUTDOWN | StopReason.INTERRUPTED if self._may_end is not None:
+                raise shutting_down()  # EOF would say that the dump is complete
             case StopReason.SHUTDOWN | StopReason.INTERRUPTED:
                 self._finish()
             case StopReason.KILLED:
