@@ -360,6 +360,7 @@ class PromotionRunner:
         self._topology.record(leader_term, protected | Metadata.next_sources.to(next_sources))
         with progress.step(Stage.PREPARE, target):
             self._stop_replication(leader_term, request, server, progress, failed)
+            self._rotate_binlog(target, server)
             server.enable_semi_sync(self._topology.deadline())
         try:
             with progress.step(Stage.SWITCH, target):
@@ -368,6 +369,17 @@ class PromotionRunner:
             server.disable_semi_sync(self._topology.deadline())
             server.start_replication(self._topology.deadline())
             raise
+
+    def _rotate_binlog(self, target: Address, server: ManagedServer) -> None:
+        """Let the candidate begin a new binlog, so that the log gets that file whole.
+
+        The current one has transactions that the log already has. The server would have to read past them, and
+        programs that copy binlogs would get a file with a gap. That is no reason to give up a promotion.
+        """
+        try:
+            server.rotate_binlog(self._topology.deadline())
+        except QueryError as error:
+            logger.warning("promotion: could not begin a new binlog on %s: %s", target, error)
 
     def make_writable(
         self, leader_term: LeaderTerm, target: Address, progress: Progress, request: Promotion | None = None

@@ -114,6 +114,18 @@ def test_switchover_takes_the_steps_of_its_dry_run_and_keeps_each_servers_settin
     assert [channel(second)[name] for name in names] == [stage.replicas.port, 2, "Yes", cipher, "Yes"]
 
 
+def test_promotion_leaves_no_gap_in_the_new_sources_first_file(stage):
+    source, candidate = roles(stage)
+    write(source)
+    stage.wait_protected()
+    promote_with_retry(stage, candidate)
+    write(candidate)
+    stage.wait_protected()
+    newest = stage.cluster.wait_leader().request("GET", "/v1/binlogs")[1][-1]
+    assert newest["source_name"] == candidate.sql("SHOW BINARY LOGS")[-1][0]
+    assert newest["left_out"] == 0
+
+
 @pytest.mark.long(but=MYSQL)
 def test_promotion_repoints_a_candidate_whose_node_hangs(stage):
     """The candidate believes that it is connected, so the promotion begins, and finds the last commit missing."""

@@ -186,6 +186,11 @@ def _stop(server, threads):
         channel.is_applying = channel.is_applying and "IO_THREAD" in threads
 
 
+@_handles(r"FLUSH LOCAL BINARY LOGS")
+def _rotate_binlog(server):
+    """Do nothing, because the model has transactions and no files."""
+
+
 @_handles(r"START ")
 def _start(server):
     if (channel := server.channel) is not None:

@@ -273,6 +273,10 @@ class ManagedServer(ABC):
         """Make InnoDB flush its log at each commit: on MariaDB until the next restart, and on MySQL permanently."""
         self.execute(deadline, f"SET {'PERSIST' if self.dialect.has_set_persist else 'GLOBAL'} {FLUSH_AT_COMMIT} = 1")
 
+    def rotate_binlog(self, deadline: float | None = None) -> None:
+        """Begin a new binlog file."""
+        self.execute(deadline, "FLUSH LOCAL BINARY LOGS")
+
     def max_connections(self) -> int:
         return int(self._server.required_value("SELECT @@GLOBAL.max_connections"))
 
