@@ -164,7 +164,7 @@ quiet: venv servers ## run a protected source under load for an hour, with harml
 	$(STRESS) -m stress.quiet $(ARGS)
 
 .PHONY: switches
-switches: venv servers ## switch the source repeatedly under load (ARGS="--rounds 50 --flavor mariadb")
+switches: venv servers ## restart, switch and promote the source under real CDC clients (needs go, mvn and npm; ARGS="--rounds 50 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.switches $(ARGS)
 
 .PHONY: archives

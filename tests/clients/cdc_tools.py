@@ -43,7 +43,7 @@ class Tool:
         self._pool, self._source, self._directory, self._settings = pool, source, directory, settings
         self._command, self._version = self._build()
         self._process = None
-        self._output, self._errors = directory / "tool.out", directory / "tool.err"
+        self._output, self._errors = directory / "tool.out", directory / "tool.log"
         self._bytes_read = 0
         self._tables = defaultdict(dict)
 
@@ -89,15 +89,22 @@ class Tool:
             assert self.restarts_allowed, f"{self} exited:\n{self.log_tail()}"
             self.restarts_allowed -= 1
             self._launch()
+        for change in self.new_changes():
+            self._apply(change)
+        return self._tables
+
+    def new_changes(self):
+        """Return the row changes that the tool has printed since the last call."""
+        return [json.loads(line) for line in self._new_lines() if line.startswith(b"{")]
+
+    def _new_lines(self):
         with self._output.open("rb") as output:
             output.seek(self._bytes_read)
             for line in output:
                 if not line.endswith(b"\n"):
                     break
                 self._bytes_read += len(line)
-                if line.startswith(b"{"):
-                    self._apply(json.loads(line))
-        return self._tables
+                yield line
 
     def _apply(self, change):
         table, row = self._tables[change["table"]], change["data"]
@@ -167,9 +174,13 @@ class ShopJob {
 """
 
     def arguments(self, recipes):
-        (self._directory / "ShopJob.java").write_text(self._JOB.replace("RECIPE", *recipes.blocks("Flink CDC", "java")))
+        recipe = self._adapt(*recipes.blocks("Flink CDC", "java"))
+        (self._directory / "ShopJob.java").write_text(self._JOB.replace("RECIPE", recipe))
         (self._directory / "config.yaml").write_text(*recipes.blocks("Flink CDC", "yaml"))
         return []
+
+    def _adapt(self, recipe):
+        return recipe
 
 
 class Canal(Tool):

@@ -1,7 +1,7 @@
 """Builds the client programs that read binlogs.
 
-Go dependencies are pinned by go.sum, Java ones by pom.xml. Each program is built into ``$KINGBUS_CACHE/clients``, and
-rebuilt when its sources change.
+Go dependencies are pinned by go.sum, Java ones by pom.xml, and those of Node.js by package-lock.json. Each program is
+built into ``$KINGBUS_CACHE/clients``, and rebuilt when its sources change.
 """
 
 from __future__ import annotations
@@ -77,6 +77,25 @@ def java_tool(project: str, main: str, version_property: str) -> tuple[tuple[str
     return _java(directory, main), _version_in_pom(project, rf"<{version_property}.version>([^<]+)<")
 
 
+def go_follower() -> tuple[tuple[str, ...], str]:
+    """Return the command of go-mysql's program for `followers`, and the library's version."""
+    directory = _ensure_built("go", _build_go)
+    return (str(directory / "follow"),), go_mysql("syncer").version
+
+
+def java_follower() -> tuple[tuple[str, ...], str]:
+    """Return the command of mysql-binlog-connector-java's program for `followers`, and the library's version."""
+    directory = _ensure_built("java/binlog", _build_java)
+    return _java(directory, "kingbus.clients.BinlogFollower"), mysql_binlog_connector_java().version
+
+
+def zongji_follower() -> tuple[tuple[str, ...], str]:
+    """Return the command of ZongJi's program for `followers`, and the library's version."""
+    directory = _ensure_built("node", _build_node)
+    package = json.loads((directory / "package.json").read_text())
+    return ("node", str(directory / "follower.js")), package["dependencies"]["zongji"]
+
+
 def _java(directory: Path, main: str) -> tuple[str, ...]:
     path = f"{directory}/target/classes:{directory}/target/dependency/*"
     options = (
@@ -124,6 +143,11 @@ def _ensure_built(project: str, build: Callable[[Path], None]) -> Path:
 
 def _build_go(directory: Path) -> None:
     run("go", "build", "-trimpath", "-o", "reader", ".", cwd=directory, timeout=_BUILD_SECONDS)
+    run("go", "build", "-trimpath", "-o", "follow", "./follower", cwd=directory, timeout=_BUILD_SECONDS)
+
+
+def _build_node(directory: Path) -> None:
+    run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", cwd=directory, timeout=_BUILD_SECONDS)
 
 
 def _build_java(directory: Path) -> None:

@@ -1,21 +1,20 @@
-"""A few switches in a row, under load, with leaders killed in between; `make switches` makes twenty."""
+"""The short form of `make switches`, with the clients that need no build."""
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
-from stress.switches import Switches
-from support.servers.fixtures import Pool
+from clients.followers import MysqlbinlogFollower, PythonFollower, SearchingPythonFollower
+from stress.switches.draws import draw_rounds
+from stress.switches.rounds import REUSED_NUMBERS, run_rounds
 
-from kingbus_node.binlog.constants import Flavor
-
-SEED = 4
+CLIENTS = [PythonFollower, SearchingPythonFollower, MysqlbinlogFollower]
 
 
 @pytest.mark.long
-def test_repeated_source_switches_are_transparent_to_replicas(pool: Pool, flavor: Flavor) -> None:
-    done: list[str] = []
-    try:
-        Switches(pool, flavor, SEED, done.append).run(3)
-    except Exception as error:
-        error.add_note(f"seed {SEED}, after: {'; '.join(done)}")
-        raise
+@pytest.mark.parametrize(("release", "seed"), [("mariadb-10.11", 2), ("mysql-8.4", 3)], ids=["switch", "promotion"])
+def test_clients_get_a_replicas_rows_across_changes_of_source(pool, release, seed):
+    counts = Counter()
+    run_rounds(pool, release, seed, draw_rounds(seed, CLIENTS)[:3], print, counts)
+    assert counts[REUSED_NUMBERS] > 0, "no client could have mixed up two tables"

@@ -1,0 +1,65 @@
+"""Restart, switch and promote the source at random, while real clients read from three nodes and from a replica."""
+
+from __future__ import annotations
+
+import argparse
+import random
+import signal
+import sys
+import traceback
+from collections import Counter
+
+from support.forking import client as forking
+from support.servers.long_runs import progress_printer, temporary_pool
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.replication import ReplicationBroken
+from kingbus_node.demo.waiting import Timeout
+from stress.switches.draws import CLIENTS, ROUNDS_PER_SEED, draw_rounds
+from stress.switches.rounds import run_rounds
+
+_RELEASES = {Flavor.MYSQL: "mysql-8.0", Flavor.MARIADB: "mariadb-10.11"}
+"""The releases that most clients can read."""
+
+
+def _parse_arguments():
+    parser = argparse.ArgumentParser(prog="make switches", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 20), help="that of the first cluster")
+    parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--release", help="such as mysql-8.4, instead of --flavor")
+    parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=list(CLIENTS))
+    args = parser.parse_args()
+    args.release = args.release or _RELEASES[args.flavor]
+    args.clients = [name for name in args.clients if args.release.startswith(CLIENTS[name].releases)]
+    if not args.clients:
+        parser.error(f"none of these clients can read {args.release}")
+    return args
+
+
+def main():
+    args = _parse_arguments()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers end too
+    forking.forks_commands = True
+    log = progress_printer()
+    options = f"--release {args.release} --clients {' '.join(args.clients)}"
+    log(f"--seed {args.seed} --rounds {args.rounds} {options}")
+    counts = Counter()
+    failures = []
+    for seed, done in enumerate(range(0, args.rounds, ROUNDS_PER_SEED), args.seed):
+        rounds = draw_rounds(seed, [CLIENTS[name] for name in args.clients])[: args.rounds - done]
+        try:
+            with temporary_pool("switches", lean=True) as pool:
+                run_rounds(pool, args.release, seed, rounds, log, counts)
+        except (AssertionError, ReplicationBroken, Timeout) as error:
+            log(traceback.format_exc())
+            summary = str(error).partition("\n")[0]
+            failures.append(f'FAILED: {summary}\n  make switches ARGS="--seed {seed} --rounds {len(rounds)} {options}"')
+    for name, count in sorted(counts.items()):
+        print(f"{count:9,}  {name}")
+    log("\n".join(failures) or "every client got the same rows from a node as from the replica")
+    sys.exit(1 if failures else 0)
+
+
+if __name__ == "__main__":
+    main()
