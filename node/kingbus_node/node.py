@@ -60,7 +60,7 @@ from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, p
 from kingbus_node.retention.disks import ClusterDisks
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
-from kingbus_node.serve.settings import ServeOptions
+from kingbus_node.serve.settings import ServedRetention, ServeOptions
 from kingbus_node.serve.stale_logins import StaleLogins
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.tls import TlsError
@@ -310,6 +310,7 @@ class Node:
 
     def _on_reload(self, retention: RetentionController, config: Config) -> None:
         retention.policy = policy_of(config.storage)
+        self._supervisor.connections.set_retention(ServedRetention.of(config))
         logging_setup.set_level(config.log.level)
 
     def _find(self, gtid: str) -> tuple[str, int]:
@@ -421,6 +422,7 @@ class Node:
             max_query_connections=serve.max_query_connections,
             read_lease=config.raft.isolation,
             archive_cache=None if self._archive is None else self._archive.directory,
+            retention=ServedRetention.of(config),
         )
 
     @staticmethod

@@ -8,6 +8,7 @@ from decimal import Decimal
 
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve.sql.privileges import ALL, Privileges
+from kingbus_node.serve.sql.view import SourceSession
 from kingbus_node.wire import limits
 from kingbus_node.wire.auth import Account
 from kingbus_node.wire.commands import Registration
@@ -40,6 +41,7 @@ class ConnectionInfo:
     require_tls: bool = False  # whether the user must use TLS, as of the login
     tables: TableFilter | None = None  # the user's filter, as of the start of the current command
     uncompress_events: bool = False  # likewise
+    source_session: SourceSession | None = None  # if the login has connected to the source
     user_variables: dict[str, UserValue] = field(default_factory=dict)  # by lower-case name, without the @
     registration: Registration | None = None  # from COM_REGISTER_SLAVE
     dumping: bool = False  # the connection has become a dump

@@ -15,7 +15,8 @@ from typing import Final
 from kingbus_node.cluster.filtered_replicas import bounded
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.progress_table import ProgressTable
-from kingbus_node.serve.sql.view import DUMP_STATE, ConnectedReplica, Process, dump_command
+from kingbus_node.serve.settings import ServedRetention
+from kingbus_node.serve.sql.view import DUMP_STATE, ConnectedReplica, Process, SourceSession, dump_command
 from kingbus_node.util.eviction import choose_eviction
 from kingbus_node.wire import limits
 
@@ -109,6 +110,7 @@ class Connection:
     since: float
     user: str = ""  # '' until it has logged in
     database: str | None = None
+    source_session: SourceSession | None = None
     dump: ReplicaReport | None = None
     cell: int | None = None  # the dump's slot in its worker's `ProgressTable`
 
@@ -134,6 +136,7 @@ class ConnectionTable:
         self._unauthenticated: dict[int, str] = {}  # host by unauthenticated connection, oldest first
         self._evicted: dict[int, str] = {}  # the same, for evicted connections that have not closed yet
         self._last_id = first_id - 1
+        self._retention: ServedRetention | None = None
         self._sent_bytes_ended = 0  # by dumps that have ended
         self._saved_bytes_ended = 0
         self._disconnected: dict[str, ReplicaReport] = {}  # disconnected replicas by identity, most recent last
@@ -201,11 +204,14 @@ class ConnectionTable:
 
     # -- for a worker, about its open connections
 
-    def log_in(self, conn_id: int, user: str, database: str | None) -> None:
+    def log_in(
+        self, conn_id: int, user: str, database: str | None, source_session: SourceSession | None = None
+    ) -> None:
         with self.lock:
             self._unauthenticated.pop(conn_id, None)
             connection = self._connections[conn_id]
             connection.user, connection.database = user, database or None
+            connection.source_session = source_session
 
     def update_dump(self, report: ReplicaReport) -> None:
         """Record a dump's progress, unless it has ended meanwhile. Without a GTID set, the last one is kept."""
@@ -265,11 +271,19 @@ class ConnectionTable:
                 int(now - connection.since),
                 "" if connection.dump is None else DUMP_STATE[mariadb],
                 None,
+                connection.source_session,
             )
             for connection in self._connections.copy().values()
         ]
 
+    def retention(self) -> ServedRetention | None:
+        """Return the retention that connections are told, or None if it is still `ServeOptions.retention`."""
+        return self._retention
+
     # -- for the rest of the node
+
+    def set_retention(self, retention: ServedRetention) -> None:
+        self._retention = retention
 
     def replicas(self) -> list[ReplicaReport]:
         """Return a report for each dump, oldest connection first. All but `current_index` is up to a second old."""

@@ -148,6 +148,7 @@ class ClientSession:
             int(time.monotonic() - self._since),
             DUMP_STATE[self._server.view.mariadb] if self.info.dumping else "",
             self._statement,
+            self.info.source_session,
         )
 
     def interrupt(self) -> None:
@@ -289,6 +290,7 @@ class ClientSession:
     def _start_session(self, account: User, database: bytes | None, *, greeted: int | None = None) -> None:
         """Give an authenticated user its database and, if it has `query_as`, a connection to the source."""
         self._sql.database, self._sql.passes_through = None, False
+        self.info.source_session = None
         if database is not None:
             self._sql.use(decode_name(database, self._collation))
         self._server.on_login(self.info, self._sql.database)
@@ -296,6 +298,7 @@ class ClientSession:
             self._sql.passes_through = True
             self._pass_through = self._server.pass_through(self._sql, self._channel)
             self._pass_through.connect(account.query_as, self._capabilities, self._collation, database, greeted)
+            self._server.on_login(self.info, self._sql.database)  # again, for KILL by the id at the source
 
     def _limit_compressed_frames(self) -> None:
         """Let a compressed frame be as large as the current user's commands."""

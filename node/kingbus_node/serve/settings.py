@@ -2,11 +2,31 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.wire.compression import ALL_ALGORITHMS
+
+if TYPE_CHECKING:  # slow to import
+    from kingbus_node.config.schema import Config
+
+
+@dataclass(frozen=True, slots=True)
+class ServedRetention:
+    """The age and total size up to which readers can get binlogs. As in a server's variables, 0 is no limit."""
+
+    seconds: int = 0
+    max_bytes: int = 0
+
+    @classmethod
+    def of(cls, config: Config) -> ServedRetention:
+        if config.archive.url is not None:  # files that have left the disks are served from the archive
+            return cls()
+        limits = config.storage.retention
+        return cls(math.ceil(limits.max_age or 0), limits.max_bytes or 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +39,7 @@ class ServeOptions:
     max_connections: the total for all worker processes.
     read_lease: seconds without quorum contact after which serving stops; None if contact is not tracked.
     archive_cache: the directory for binlogs fetched from the archive; None without an archive.
+    retention: as of the start; `ConnectionTable.retention` has later changes. None if the log is never purged.
     finite: the log will never grow, as in a restore; see `DumpSettings`.
     system_zone: only for a restore; see `DumpSettings`.
     tables: only for a restore: the filter of every user.
@@ -41,6 +62,7 @@ class ServeOptions:
     max_query_connections: int = 100
     read_lease: float | None = None
     archive_cache: Path | None = None
+    retention: ServedRetention | None = None
     finite: bool = False
     system_zone: str | None = None
     tables: TableFilter | None = None

@@ -21,7 +21,7 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -36,7 +36,7 @@ from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import ClientSession, Timeouts, WorkerContext
-from kingbus_node.serve.settings import ServeOptions, WorkerSettings
+from kingbus_node.serve.settings import ServedRetention, ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.serve.sql.view import ConnectedReplica, KillOutcome, Process, PurgeOutcome
@@ -60,6 +60,7 @@ _REMOVED_SECONDS: Final = 3.0  # a users file that is written in place is empty 
 _REPORT_SECONDS: Final = 1.0
 _SHARED_SECONDS: Final = 5.0  # after which a verified block that dumps could share is freed
 _REQUEST_SECONDS: Final = 10.0
+_RETENTION_SECONDS: Final = 1.0  # how long the retention is cached, and how long the core may take to tell it
 _PURGE_SECONDS: Final = 40.0
 _REPAIR_SECONDS: Final = 5.0  # how long a reader waits for a corrupt part of the log to be repaired from another node
 _FETCH_SECONDS: Final = 25.0
@@ -110,7 +111,8 @@ class Worker:
         self._progress_slots: dict[int, int] = {}  # by connection
         fetcher = None if options.archive_cache is None else _ArchiveFetcher(options.archive_cache, core)
         self._reader = LogReader(options.log_dir, self._repair, fetcher, fetcher if options.finite else None)
-        self._view = LogView(self._reader, options, port=settings.port, started=settings.started)
+        retention = ServedRetention if options.retention is None else _RetentionCache(options.retention, core).get
+        self._view = LogView(self._reader, options, port=settings.port, started=settings.started, retention=retention)
         self._dump_settings = _dump_settings(options)
         self._read_lease = options.read_lease
         self._poll_ms = (
@@ -237,7 +239,7 @@ class Worker:
             self._registry.stop_all(StopReason.NOT_SERVING)
 
     def _on_login(self, info: ConnectionInfo, database: str | None) -> None:
-        self._core.notify(ConnectionTable.log_in, info.connection_id, info.user, database)
+        self._core.notify(ConnectionTable.log_in, info.connection_id, info.user, database, info.source_session)
 
     def _pass_through(self, sql: SqlSession, channel: ClientChannel) -> PassThrough:
         from kingbus_node.serve.passthrough.relay import PassThrough  # slow to import, and often unused
@@ -285,13 +287,30 @@ class Worker:
         try:
             if self._stop_deadline is not None or self._lease_error() is not None:
                 raise shutting_down()
-            run_dump(request, info, channel, self._reader, self._dump_settings, self._registry, self._ask_source)
+            may_end = self._dump_end(request, info)
+            run_dump(
+                request, info, channel, self._reader, self._dump_settings, self._registry, self._ask_source, may_end
+            )
         except MySQLError as exc:
             code, reason = exc.code, "" if isinstance(exc, NotServingError) else exc.message
             purged = isinstance(exc, BinlogsPurgedError)
             raise
         finally:
             self._core.notify(ConnectionTable.end_dump, info.connection_id, channel.sent_bytes, code, reason, purged)
+
+    def _dump_end(self, request: DumpRequest, info: ConnectionInfo) -> Callable[[int], bool] | None:
+        """Return `DumpEnd.is_reached` for a non-blocking dump of a user that is told the source's positions."""
+        if not request.non_block or self._dump_settings.finite:
+            return None
+        user = self._server.users.find(info.user)
+        if user is None or user.query_as is None:
+            return None
+        from kingbus_node.serve.passthrough.source_end import DumpEnd, SourceEnd, read_source_end  # slow to import
+
+        def read_end() -> SourceEnd:
+            return read_source_end(self._core.call(_REQUEST_SECONDS, Backend.query_route))
+
+        return DumpEnd(self._reader.state, read_end).is_reached
 
     def _ask_source(self, query: SourceQuery, seconds: float) -> int | None:
         try:
@@ -428,6 +447,22 @@ def _report_of(dump: Dump, gtid_sent: str = "") -> ReplicaReport:
         old_password=info.has_old_password,
         stale_login=info.stale_login,
     )
+
+
+class _RetentionCache:
+    """The retention that the core process last told this worker. A reload can change it. Thread-safe."""
+
+    def __init__(self, initial: ServedRetention, core: ControlSocket) -> None:
+        self._retention = initial
+        self._core = core
+        self._expires = -math.inf
+
+    def get(self) -> ServedRetention:
+        if time.monotonic() >= self._expires:
+            with contextlib.suppress(CallError):  # replicas list the variables, and a busy core must not stop them
+                self._retention = self._core.call(_RETENTION_SECONDS, ConnectionTable.retention) or self._retention
+            self._expires = time.monotonic() + _RETENTION_SECONDS
+        return self._retention
 
 
 class _ArchiveFetcher:

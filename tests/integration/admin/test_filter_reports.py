@@ -55,7 +55,7 @@ def test_filter_and_saved_bytes_are_reported(pool):
         return json.loads(kingbus(node, "replicas", "list", "-o", "json", *options).stdout)
 
     with closing(passthrough.connect(node)) as client:
-        assert passthrough.rows(client, "SHOW GRANTS")[-1][0].endswith(f" /* binlog tables: {FILTER} */")
+        assert passthrough.rows(client, "SHOW GRANTS")[0][0].endswith(f" /* binlog tables: {FILTER} */")
         passthrough.rows(client, "SET @source_binlog_checksum = 'CRC32'")
         command = bytearray(
             gtid_command(GtidSet.parse(text(chain.source.value("SELECT @@gtid_purged"))).encode(), flags=0)

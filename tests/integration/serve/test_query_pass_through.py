@@ -5,15 +5,17 @@ from __future__ import annotations
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing, contextmanager
 
 import pymysql
 import pytest
+import yaml
 from pymysql.constants import CLIENT
 from support.servers import passthrough, raw
 from support.servers.chain import SOURCE, Chain
 from support.servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, query, rows
 from support.servers.processes import peak_memory, reset_peak_memory
+from support.servers.source_commands import wait_source_status
 from support.servers.switching import start_candidate, switch_to
 
 from kingbus_node.binlog.constants import Flavor
@@ -81,6 +83,34 @@ def source_sessions(chain, like="%"):
     return [number for (number,) in chain.source.sql(statement)]
 
 
+def sql_id(connection):
+    return rows(connection, "SELECT CONNECTION_ID()")[0][0]
+
+
+@contextmanager
+def not_reading(chain):
+    chain.node.command("POST", "/v1/source/stop")
+    try:
+        wait_source_status(chain.node, state="stopped")
+        yield
+    finally:
+        chain.node.command("POST", "/v1/source/start")
+        chain.wait_node()
+
+
+def batch(chain, file="", position=4):
+    """Start a non-blocking dump as the user with `query_as`."""
+    return raw.dumping(chain.node.port, raw.file_command(file, position), CHECKSUM, user=USER, password=PASSWORD)
+
+
+def read_batch(sock):
+    """Return a dump's remaining bytes, and its error number, or None after EOF."""
+    served = b""
+    while (payload := raw.read_packet(sock).payload)[0] == 0:
+        served += payload
+    return served, int.from_bytes(payload[1:3], "little") if payload[0] == 0xFF else None
+
+
 def exchange(connection, *commands):
     """Send the commands without waiting, and return all packets up to the syntax error of a final query."""
     sock, prefix = connection._sock, b"\0\1" if connection.client_flag & Capability.QUERY_ATTRIBUTES else b""
@@ -145,16 +175,12 @@ def test_session_has_the_clients_database_flags_and_transaction_state(chain):
 
 
 def test_node_keeps_its_identity_in_any_expression(chain, session):
-    own = session.thread_id()
     with session.cursor() as cursor:
-        cursor.execute("SELECT @@server_id, @@GLOBAL.port + 1 AS next, CONNECTION_ID(), @@datadir, '@@port'")
-        assert cursor.fetchall() == (
-            (900_101, chain.node.port + 1, own, chain.source.value("SELECT @@datadir"), "@@port"),
-        )
+        cursor.execute("SELECT @@server_id, @@GLOBAL.port + 1 AS next, @@datadir, '@@port'")
+        assert cursor.fetchall() == ((900_101, chain.node.port + 1, chain.source.value("SELECT @@datadir"), "@@port"),)
         assert [column[0] for column in cursor.description] == [
             "@@server_id",
             "next",
-            "CONNECTION_ID()",
             "@@datadir",
             "@@port",
         ]
@@ -164,7 +190,77 @@ def test_node_keeps_its_identity_in_any_expression(chain, session):
     assert rows(session, "SHOW VARIABLES LIKE 'kingbus%'") == [
         ("kingbus_clusters", rows(session, "SELECT @@kingbus_clusters")[0][0])
     ]
-    assert own in [row[0] for row in rows(session, "SHOW PROCESSLIST")]
+
+
+def test_locks_and_process_lists_agree_on_connection_ids(chain, session):
+    with closing(connect(chain.node)) as waiter, ThreadPoolExecutor() as threads:
+        waiter_id = sql_id(waiter)
+        rows(session, "DO GET_LOCK('cut-over', 0)")
+        assert rows(waiter, "SELECT IS_USED_LOCK('cut-over')") == [(sql_id(session),)]
+        threads.submit(rows, waiter, "DO GET_LOCK('cut-over', 60)")
+        state = f"SELECT state FROM information_schema.processlist WHERE id = {waiter_id}"
+        wait_until(lambda: rows(session, state) == [("User lock",)], 60, "the session to wait")
+        states = {row[0]: row[6] for row in rows(session, "SHOW FULL PROCESSLIST")}
+        rows(session, "DO RELEASE_LOCK('cut-over')")
+    assert states[waiter_id] == "User lock"
+    assert waiter.thread_id() not in states
+
+
+def test_dump_is_listed_and_can_be_killed_by_its_former_connection_id(chain, session):
+    number = sql_id(session)
+    for statement in CHECKSUM:
+        rows(session, statement)
+    command = raw.file_command("", flags=0, server_id=78)
+    session._sock.sendall(len(command).to_bytes(3, "little") + b"\0" + command)
+
+    def dumps():
+        return [row[0] for row in query(chain.node, "SHOW PROCESSLIST") if row[4].startswith("Binlog Dump")]
+
+    wait_until(lambda: dumps() == [session.thread_id()], 60, "only the node's dump to be listed")
+    query(chain.node, f"KILL {number}")
+    wait_until(lambda: not dumps(), 60, "the dump to end")
+
+
+def test_retention_variables_are_the_clusters_and_follow_a_reload(chain, session):
+    seconds = "SELECT @@binlog_expire_logs_seconds"
+    assert rows(session, seconds) == [(7 * 86400,)]
+    path = chain.node.directory / "kingbus.yaml"
+    document = yaml.safe_load(path.read_text())
+    document.setdefault("storage", {})["retention"] = {"max_age": "36h"}
+    path.write_text(yaml.safe_dump(document))
+    chain.node.command("POST", "/v1/config/reload")
+    wait_until(lambda: rows(session, seconds) == [(129_600,)], 60, "the new retention")
+    variables = dict(rows(session, "SHOW GLOBAL VARIABLES"))
+    assert variables["binlog_expire_logs_seconds"] == "129600"
+    assert variables["log_bin_basename"] == rows(session, "SHOW BINARY LOGS")[0][0].partition(".")[0]
+    if chain.source.flavor is Flavor.MARIADB:
+        assert variables["expire_logs_days"] == "1.500000"
+        assert rows(session, "SELECT @@expire_logs_days, CONCAT(@@expire_logs_days)") == [(1.5, "1.500000")]
+
+
+def test_reported_position_is_listed_and_dumped_while_the_log_is_behind(chain, session):
+    first = rows(session, position_statement(chain.source))[0][0]
+    with ExitStack() as dumps:
+        with not_reading(chain):
+            chain.source.sql("FLUSH BINARY LOGS", "FLUSH BINARY LOGS", "CREATE DATABASE committed_before")
+            file, position, *_ = rows(session, position_statement(chain.source))[0]
+            sizes = {name: size for name, size, *_ in query(chain.node, "SHOW BINARY LOGS")}
+            assert list(sizes) == list(chain.source.binary_logs())
+            assert sizes[file] >= position
+            for name in (first, file):
+                assert failure(rows, session, f"SHOW BINLOG EVENTS IN '{name}'")[0] == 1105
+            assert raw.dump(chain.node.port, raw.file_command(first), CHECKSUM).end.payload[0] == 0xFE
+
+            with batch(chain, first) as interrupted:
+                raw.read_packet(interrupted)
+                number = max(row[0] for row in rows(session, "SHOW PROCESSLIST") if row[4] == "Binlog Dump")
+                rows(session, f"KILL QUERY {number}")
+                assert read_batch(interrupted)[1] == 1053
+            waiting = dumps.enter_context(batch(chain, first))
+            raw.read_packet(waiting)
+        served, code = read_batch(waiting)
+    assert code is None
+    assert b"committed_before" in served
 
 
 def test_prepared_statements_get_the_nodes_values_or_are_refused(session):
@@ -184,11 +280,13 @@ def test_reset_never_deletes_the_sources_binlogs(chain, session):
     assert executed_gtids(chain.source) == before
 
 
-def test_show_grants_combines_the_sources_privileges_with_the_nodes(session):
-    lines = [line for (line,) in rows(session, "SHOW GRANTS FOR CURRENT_USER()")]
-    at_source, at_node = [line for line in lines if SOURCE_USER in line], [line for line in lines if USER in line]
-    assert at_source == [f"GRANT SELECT, RELOAD, PROCESS, EXECUTE, SHOW VIEW, TRIGGER ON *.* TO `{SOURCE_USER}`@`%`"]
-    assert at_node[0].startswith("GRANT REPLICATION SLAVE, ")
+def test_show_grants_is_that_of_an_account_with_the_privileges_of_both_sides(chain, session):
+    privileges = "SELECT, RELOAD, PROCESS, EXECUTE, SHOW VIEW, TRIGGER, REPLICATION SLAVE, REPLICATION CLIENT"
+    if chain.source.flavor is Flavor.MARIADB:
+        privileges += ", REPLICATION MASTER ADMIN, SLAVE MONITOR"
+    chain.source.sql("CREATE USER control", f"GRANT {privileges} ON *.* TO control")
+    expected = chain.source.value("SHOW GRANTS FOR control").replace("control", SOURCE_USER)
+    assert rows(session, "SHOW GRANTS FOR CURRENT_USER()") == [(expected,)]
 
 
 def test_binlog_statements_stay_on_the_node(session):
@@ -243,6 +341,7 @@ def test_dump_is_served_by_the_node_with_settings_made_at_the_source(chain):
         wait_until(lambda: 77 in [one["server_id"] for one in chain.node.status()["replicas"]], 60, "it to be listed")
 
 
+@pytest.mark.long(but="mysql")
 def test_replica_can_use_an_account_with_query_as(chain):
     replica = chain.pool.server(SOURCE[chain.source.flavor])
     replicate(replica, Upstream(chain.node.port, user=USER, password=PASSWORD))
@@ -275,12 +374,14 @@ def test_kill_never_reaches_another_session_at_the_source(chain, session):
 
 
 @pytest.mark.parametrize(("kill", "code"), [("KILL QUERY", 1317), ("KILL", 2013)])
-def test_kill_interrupts_the_sessions_own_statement_at_the_source(chain, session, kill, code):
+@pytest.mark.parametrize("read_id", [pymysql.Connection.thread_id, sql_id], ids=["greeting", "sql"])
+def test_kill_interrupts_the_sessions_own_statement_at_the_source(chain, session, kill, code, read_id):
+    number = read_id(session)
     slow = "SELECT id FROM shop.items WHERE BENCHMARK(1e12, SLEEP(0.1))"
     with ThreadPoolExecutor() as threads:
         outcome = threads.submit(failure, rows, session, slow)
         wait_until(lambda: source_sessions(chain, "%BENCHMARK%"), 60, "the statement to start")
-        query(chain.node, f"{kill} {session.thread_id()}")
+        query(chain.node, f"{kill} {number}")
         assert outcome.result(60)[0] == code
     wait_until(lambda: not source_sessions(chain, "%BENCHMARK%"), 60, "the statement to end at the source")
 
@@ -373,6 +474,8 @@ def test_switch_ends_sessions_and_positions_lead_to_the_next_transaction(pool, k
     # The new source is idle, and its file ends with transactions that the log has from the former one.
     file, position, *_ = query(chain.node, statement)[0]
     assert file == query(chain.node, "SHOW BINARY LOGS")[-1][0] != chain.source.binary_logs()[-1]
+    with batch(chain, file, position) as sock:
+        assert read_batch(sock)[1] is None
     assert b"before" not in dump_after(file, position, "first")
 
     # The source is ahead of the log, in a file that the log does not have yet.
@@ -381,6 +484,7 @@ def test_switch_ends_sessions_and_positions_lead_to_the_next_transaction(pool, k
     chain.source.sql("FLUSH BINARY LOGS", "INSERT INTO shop.items (id, name) VALUES (6, 'snapshot')")
     with closing(connect(chain.node)) as session:
         file, position, *rest = rows(session, statement)[0]
+        assert rows(session, "SHOW BINARY LOGS")[-1][0] == file
         if kind is Flavor.MYSQL:
             assert rest[-1].replace("\n", "") == executed_gtids(chain.source).replace("\n", "")
         else:
@@ -419,8 +523,13 @@ def test_dumps_go_on_and_queries_fail_clearly_while_the_source_is_down(pool):
     assert query(chain.node, "SELECT @@server_id") == [(900_101,)]
     assert query(chain.node, "-- before a dump\nSELECT @a") == [(None,)]
     assert failure(query, chain.node, "PURGE BINARY LOGS TO 'unknown.000001'")[0] == 1373
-    with raw.dumping(chain.node.port, raw.file_command(""), CHECKSUM, user=USER, password=PASSWORD) as sock:
-        assert raw.read_packet(sock).payload[0] == 0
+    assert query(chain.node, "SHOW PROCESSLIST")
+    assert query(chain.node, "SHOW BINARY LOGS")
+    with batch(chain) as sock:
+        served, code = read_batch(sock)
+    assert b"twice" in served  # the last transaction
+    assert code == 1053
+    assert raw.dump(chain.node.port, raw.file_command(""), CHECKSUM).end.payload[0] == 0xFE
 
     chain.node.command("POST", "/v1/source/stop")
     impostor = pool.server(SOURCE[Flavor.MARIADB], port=chain.source.port)

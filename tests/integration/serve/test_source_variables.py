@@ -13,11 +13,13 @@ from support.servers.switching import start_candidate, switch_to
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.serve.sql.variable_tables import OWN
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.source_variables import NODE_VARIABLES, stored_variables
+from kingbus_node.store.source_variables import stored_variables
 
 SECRET = "a-secret-of-the-source"
 OPTIONS = {"report-password": SECRET, "default-time-zone": "+09:00", "auto-increment-increment": 7}
+NODE_VARIABLES = {variable.name for variable in OWN}
 WITHHELD = {"datadir", "socket", "report_password"}
 
 

@@ -28,7 +28,7 @@ EXAMPLES = {
     ("SHOW VARIABLES LIKE 'gtid%'", "SHOW GLOBAL STATUS"): "Both accept `LIKE` and `WHERE`.",
     ("SHOW COLLATION",): "The collations that a node can name in a result, without `Sortlen`.",
     ("SHOW GRANTS",): (
-        "The user's privileges. A [table filter](filters.md) adds the row `GRANT USAGE … /* binlog tables: shop.* */`."
+        "The user's privileges. A [table filter](filters.md) adds `/* binlog tables: shop.* */` to the row for `*.*`."
     ),
     ("SHOW WARNINGS", "SHOW ERRORS"): "Messages from the last statement.",
     ("SHOW DATABASES", "USE shop"): "A node has no databases, and accepts any name.",
@@ -89,6 +89,24 @@ These variables describe the node instead:
 **If the source has them:**
 {AS_SOURCE}.
 
+### Variables about the served files
+
+These describe the cluster's files, with or without pass-through. A node reports its own
+[retention settings](configuration.md#storage), so give all nodes the same.
+
+| variable | value |
+|---|---|
+| `binlog_expire_logs_seconds` | `storage.retention.max_age`. Files are purged earlier if they exceed `max_bytes`. |
+| `expire_logs_days` | The same in days. MySQL 5: whole days, at least 1. MySQL 8.0: 0. |
+| `max_binlog_total_size`, `binlog_space_limit` | `storage.retention.max_bytes`. |
+| `binlog_expire_logs_auto_purge` | `ON`. |
+| `slave_connections_needed_for_purge` | 0. |
+| `binlog_encryption`, `encrypt_binlog` | `OFF`. |
+| `log_bin_basename`, `log_bin_index` | The base name of the served files, without a directory. |
+
+A limit of 0 means that there is none. With an archive, the limits on age and size are 0, because nodes also serve the
+archived files. Deleting those by hand or on a schedule does not change the values.
+
 ### Session variables
 
 | variable | effect on a node |
@@ -109,7 +127,6 @@ A timeout above its limit is reduced to the limit, with warning 1292.
 ## Limits
 
 - A node has no tables. Dumps and CDC snapshots need [query pass-through](../explanations/pass-through.md).
-- `binlog_expire_logs_seconds` is 0 on a node, whatever its retention is.
 - A node accepts `SET SESSION` for some variables that are global only, and parses statements in the same way for every
   `sql_mode`. Like a server, it refuses `SET max_allowed_packet` and variables that the source lacks.
 - `PURGE BINARY LOGS BEFORE` takes the time zone `SYSTEM` as the source's current UTC offset, also for dates before a

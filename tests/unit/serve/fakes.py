@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+from kingbus_node.serve.settings import ServedRetention
 from kingbus_node.serve.sql.view import (
     ConnectedReplica,
     KillOutcome,
@@ -38,6 +39,7 @@ class FakeView:
     tls_required: bool = False
     max_connections: int = 1000
     compression_algorithms: tuple[str, ...] = ("zlib", "zstd", "uncompressed")
+    kept: ServedRetention = field(default_factory=ServedRetention)
     files: list[LogFile] = field(
         default_factory=lambda: [LogFile("binlog.000001", 400), LogFile("binlog.000002", 1592)]
     )
@@ -45,6 +47,9 @@ class FakeView:
     @classmethod
     def of_mariadb(cls) -> FakeView:
         return cls(mariadb=True, version="10.11.19-MariaDB-0+deb12u1-log", server_uuid="")
+
+    def retention(self) -> ServedRetention:
+        return self.kept
 
     def uptime(self) -> int:
         return 3_723

@@ -24,21 +24,22 @@ def planned(statement):
             ["kill 5", "/* a */ KILL QUERY 5;", "PURGE MASTER LOGS TO 'a'", "SHOW BINARY LOGS", "show master logs"],
         ),
         (Kind.NODE, ["SHOW BINLOG EVENTS LIMIT 1", "SHOW SLAVE HOSTS", "SHOW REPLICAS", "SHOW SLAVE 'a' STATUS"]),
-        (Kind.NODE, ["SHOW FULL PROCESSLIST", "SET STATEMENT max_statement_time=1 FOR KILL 5"]),
+        (Kind.PROCESSES, ["SHOW PROCESSLIST", "SHOW FULL PROCESSLIST"]),
+        (Kind.NODE, ["SET STATEMENT max_statement_time=1 FOR KILL 5"]),
         (Kind.NODE, ["RESET MASTER", "reset binary logs and gtids", "RESET QUERY CACHE, MASTER"]),
         (Kind.SOURCE, ["CREATE TRIGGER t AFTER INSERT ON a FOR EACH ROW BEGIN DO 1; SET @slave_a = @@server_id; END"]),
         (Kind.SOURCE, ["CREATE DEFINER = a@b PROCEDURE p() BEGIN SELECT 1; SHOW STATUS; SELECT CONNECTION_ID(); END"]),
         (Kind.POSITION, ["SHOW MASTER STATUS", "show binary log status;", "SET STATEMENT a=1 FOR SHOW BINLOG STATUS"]),
         (Kind.VARIABLES, ["SHOW VARIABLES", "SHOW /*!50002 GLOBAL */ VARIABLES LIKE 'a'"]),
         (Kind.STATUS, ["SHOW STATUS LIKE 'binlog_snapshot_%'", "SHOW SESSION STATUS"]),
-        (Kind.GRANTS, ["SHOW GRANTS", "SHOW GRANTS FOR CURRENT_USER()"]),
+        (Kind.GRANTS, ["SHOW GRANTS", "SHOW GRANTS FOR CURRENT_USER()", "SHOW GRANTS FOR CURRENT_USER USING r"]),
         (Kind.WARNINGS, ["SHOW WARNINGS", "SHOW COUNT(*) ERRORS"]),
         (
             Kind.SOURCE,
             ["SHOW TABLE STATUS", "SHOW GRANTS FOR root", "SHOW FULL TABLES", "SHOW", "SET", "SELECT @@", ";"],
         ),
         (Kind.SOURCE, ["SELECT 'kill 5', `kill`, t.purge FROM t", "/*!99999 KILL 5 */", "SELECT '\\'; -- show"]),
-        (Kind.SOURCE, ["SET @@global.gtid_purged = ''", "SELECT id FROM t WHERE id = CONNECTION_ID()", LONG_INSERT]),
+        (Kind.SOURCE, ["SET @@global.gtid_purged = ''", "SELECT CONNECTION_ID()", LONG_INSERT]),
         (Kind.SOURCE, [LONG_INSERT + ", ('a; kill 2 birds', @@time_zone)", LONG_INSERT.replace(" t ", " t (reset) ")]),
         (Kind.SOURCE, ["SELECT IS_USED_LOCK('a') = CONNECTION_ID()", "PREPARE s FROM 'SELECT ''kill 5'''"]),
         (Kind.SOURCE, ["SELECT @@gtid_executed", "SHOW CREATE TABLE a; SHOW CREATE TABLE b; SHOW WARNINGS"]),
@@ -61,7 +62,7 @@ def test_statement_is_classified_and_left_unchanged(kind, statements):
             "SELECT a, IF((7) = '`', 1, 2) AS 'IF(@@gtid_purged = ''`'', 1, 2)' FROM t",
         ),
         ("SELECT @@port IS NULL", "SELECT (7) IS NULL AS '@@port IS NULL'"),
-        ("SELECT 1; SELECT connection_id() FROM DUAL", "SELECT 1; SELECT (7) AS 'connection_id()' FROM DUAL"),
+        ("SELECT 1; SELECT @@port FROM DUAL", "SELECT 1; SELECT (7) AS '@@port' FROM DUAL"),
         ("SELECT BINLOG_GTID_POS('b.1', 4) AS g", "SELECT (7) AS g"),
         ("SELECT DISTINCT @@port", "SELECT DISTINCT (7) AS '@@port'"),
         ("SET @a = @@server_uuid", "SET @a = (7)"),
@@ -144,7 +145,7 @@ def test_no_backslash_escapes_is_respected():
 
 
 def test_write_of_any_length_is_relayed_unless_another_statement_follows():
-    write = "INSERT INTO t VALUES " + ",".join(["(CONNECTION_ID())"] * 20_000) + ";"
+    write = "INSERT INTO t VALUES " + ",".join(["(@@server_id)"] * 20_000) + ";"
     assert (planned(write).kind, planned(write).statement) == (Kind.SOURCE, write.encode())
     with pytest.raises(MySQLError) as refused:
         planned(f"{write} SELECT @@server_id")

@@ -7,6 +7,8 @@ from datetime import datetime
 import pytest
 from unit.serve.sql_client import Connection
 
+from kingbus_node.config.schema import Config
+from kingbus_node.serve.settings import ServedRetention
 from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN
 from kingbus_node.store.source_variables import NODE_VARIABLES, SourceVariables
 
@@ -30,9 +32,34 @@ def client():
     return client
 
 
-def test_node_variables_match_those_excluded_from_the_log():
-    assert {variable.name for variable in OWN} == NODE_VARIABLES
-    assert not {variable.name for variable in DEFAULTS} & NODE_VARIABLES
+def test_node_variables_include_those_excluded_from_the_log():
+    assert {variable.name for variable in OWN} >= NODE_VARIABLES
+    assert not {variable.name for variable in DEFAULTS} & {variable.name for variable in OWN}
+
+
+@pytest.mark.parametrize(
+    ("version", "seconds", "days"),
+    [("5.7.44", 3600, "1"), ("5.7.44", 200_000, "2"), ("5.7.44", 0, "0"), ("8.0.40", 200_000, "0")],
+)
+def test_expire_logs_days_follows_the_retention_as_in_each_release(version, seconds, days):
+    client = Connection()
+    client.view.source_variables = SourceVariables(GLOBALS | {"expire_logs_days": None}, {})
+    client.view.version = version
+    client.view.kept = ServedRetention(seconds)
+    assert client.row("SELECT @@expire_logs_days") == (days,)
+
+
+def test_size_limit_and_encryption_are_not_the_sources(client):
+    client.view.source_variables = SourceVariables(GLOBALS | {"max_binlog_total_size": 5, "encrypt_binlog": True}, {})
+    client.view.kept = ServedRetention(max_bytes=4096)
+    assert client.row("SELECT @@max_binlog_total_size, @@encrypt_binlog") == ("4096", "0")
+
+
+def test_retention_has_no_limit_with_an_archive():
+    settings = {"source": {"endpoints": ["127.0.0.1"], "user": "repl"}}
+    assert ServedRetention.of(Config.model_validate(settings)) == ServedRetention(7 * 86400, 50 << 30)
+    settings["archive"] = {"url": "file:///archive"}
+    assert ServedRetention.of(Config.model_validate(settings)) == ServedRetention(0, 0)
 
 
 def test_values_come_from_the_source_unless_they_describe_the_node(client):

@@ -465,10 +465,9 @@ def test_processlist_truncates_info_unless_full(mysql: Connection, mariadb: Conn
 def test_show_grants_adds_the_filter_as_a_comment(mysql, mariadb, tables, comment):
     for client in (mysql, mariadb):
         client.info.user = "cdc"
-        before = client.rows("SHOW GRANTS")
+        (first,), *others = client.rows("SHOW GRANTS")
         client.info.tables = tables
-        added = f"GRANT USAGE ON *.* TO `cdc`@`%` /* binlog tables: {comment} */"
-        assert client.rows("SHOW GRANTS") == [*before, (added,)]
+        assert client.rows("SHOW GRANTS") == [(f"{first} /* binlog tables: {comment} */",), *others]
 
 
 def test_show_grants_lists_the_current_users_privileges(mysql: Connection, mariadb: Connection) -> None:

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from typing import Final
 
+from kingbus_node.serve.passthrough.connection_ids import merge_process_lists
+from kingbus_node.serve.passthrough.grants import merge_grants
 from kingbus_node.serve.passthrough.positions import Positions
 from kingbus_node.serve.passthrough.relay_connection import RelayConnection, RelayedResult
 from kingbus_node.serve.passthrough.scan import NODE_VARIABLES
 from kingbus_node.serve.passthrough.statements import Kind
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Grammar, TokenKind, tokenize
-from kingbus_node.serve.sql.privileges import Privilege, check, filter_grants, grants
+from kingbus_node.serve.sql.privileges import check
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 from kingbus_node.wire.resultset import ColumnType, ResultSet, Value
@@ -21,17 +22,6 @@ _NODE_STATUS: Final = frozenset(
     ("ssl_cipher", "ssl_version", "compression", "compression_algorithm", "compression_level")
 )
 """Status variables that describe the client's connection to the node."""
-_REPLICATION_PRIVILEGES: Final = frozenset(
-    (
-        Privilege.REPLICATION_SLAVE,
-        Privilege.REPLICATION_CLIENT,
-        Privilege.REPLICATION_MASTER_ADMIN,
-        Privilege.SLAVE_MONITOR,
-    )
-)
-_REPLICATION_GRANTS: Final = frozenset((*map(str.encode, _REPLICATION_PRIVILEGES), b"BINLOG MONITOR"))
-_GLOBAL_GRANT: Final = re.compile(rb"GRANT ([A-Z_, ]+) ON \*\.\* ")
-_PASSWORD_HASH: Final = re.compile(rb" IDENTIFIED (?:BY PASSWORD '[^']*'|VIA .*?(?= REQUIRE | WITH |$))")
 
 
 class NodeValues:
@@ -56,6 +46,8 @@ class NodeValues:
         value = next(iter(result.rows))[0]
         if value is not None and result.columns[0].type in (ColumnType.LONG, ColumnType.LONGLONG):
             return f"CAST({int(value)} AS UNSIGNED)"
+        if value is not None and result.columns[0].type is ColumnType.DOUBLE:
+            return f"ROUND({value.decode()}e0, 6)"  # a server prints such a variable with six decimals
         return _literal(value)
 
     def position_query(self, statement: bytes) -> bytes:
@@ -90,13 +82,15 @@ class NodeValues:
             case Kind.STATUS:
                 self._replace_rows(result, statement, b"SHOW STATUS", _NODE_STATUS)
                 self._translate_snapshot(result)
+            case Kind.PROCESSES:
+                assert statement is not None  # it cannot be prepared
+                at_node = [list(row) for row in self._query_node(statement).rows]
+                result.rows = merge_process_lists(result.rows, at_node, self._sql.node.processes())
             case _:
                 info = self._sql.info
-                granted = info.privileges & _REPLICATION_PRIVILEGES
-                own = grants(info.user, granted, require_tls=False, mariadb=self._grammar.mariadb) if granted else []
-                own += filter_grants(info.user, info.tables)
-                result.rows = [[_without_replication(row[0] or b"")] for row in result.rows]
-                result.rows += [[line.encode("utf-8", "surrogateescape")] for line in own]
+                at_source = [row[0] or b"" for row in result.rows]
+                merged = merge_grants(at_source, info.privileges, info.tables, mariadb=self._grammar.mariadb)
+                result.rows = [[line] for line in merged]
 
     def _query_node(self, statement: bytes) -> ResultSet:
         result = self._sql.execute(statement)
@@ -143,13 +137,3 @@ class NodeValues:
 def _literal(value: Value) -> str:
     """Return `value` as a SQL literal that means the same in every sql_mode."""
     return "NULL" if value is None else f"_utf8mb4 X'{value.hex()}'"
-
-
-def _without_replication(grant: bytes) -> bytes:
-    """Strip a row of the source's SHOW GRANTS of MariaDB's password hash and of the replication privileges, which the
-    node grants itself.
-    """
-    if found := _GLOBAL_GRANT.match(grant):
-        kept = [name for name in found[1].split(b", ") if name not in _REPLICATION_GRANTS]
-        grant = b"GRANT %s%s" % (b", ".join(kept) or b"USAGE", grant[found.end(1) :])
-    return _PASSWORD_HASH.sub(b"", grant)

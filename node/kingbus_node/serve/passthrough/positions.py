@@ -19,25 +19,23 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.dbserver.client.connection import ServerConnection
-from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.dbserver.same_server import check_identity
+from kingbus_node.dbserver.errors import QueryError, Refused, ServerError
+from kingbus_node.dbserver.facts.binlog_files import read_binlog_end, read_binlog_files
 from kingbus_node.serve.passthrough.relay_connection import RelayConnection
+from kingbus_node.serve.passthrough.source_end import follows_route, has_gtids, own_connection, read_logged_gtids
+from kingbus_node.serve.sql.view import LogFile
 from kingbus_node.source.errors import Diverged
 from kingbus_node.source.history import Fingerprint, check_fingerprint
-from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.blockview import BlockView
 from kingbus_node.store.errors import NoEventError, PositionInsideEventError, PositionPastEndError, PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import CurrentFile, LogState
-from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 _CATCH_UP_SECONDS: Final = 0.5
 """The longest wait for the log to reach a position. Short, because the client may hold a global read lock."""
 _POLL_SECONDS: Final = 0.002
-_STATUS_SECONDS: Final = 10.0
 _BLOCK: Final = 65536
 _GTID_VARIABLE: Final = re.compile(rb"(?i)gtid_(?:executed|binlog_pos|binlog_state|current_pos)\b")
 
@@ -62,29 +60,49 @@ class Positions:
             self._compare(last)
         if reached:
             served = self._stored_name(last, wanted)
-        elif self._has_all(state):
-            # After a switch, the source's file may end with transactions that the log has in an earlier file.
-            # The log then stays short of the position for as long as the source is idle.
+        elif has_gtids(state, read_logged_gtids(self._upstream)):
             return last.name, last.end_pos
-        elif name == last.source_name:
-            served = last.name
-        elif follows_closely(name, last.source_name):
-            served = served_name(name, last.name, last.source_name)
+        elif (coming := _coming_name(last, name)) is not None:
+            served = coming
         else:
             raise _no_position(f"the source's {name} does not follow the log's last file")
         self.source_names = {served: name}
         return served, position
 
+    def files_ahead(self) -> list[LogFile]:
+        """Return the source's files from the log's last one on, under their served names, if the log is behind.
+
+        Every position that any node has reported is in the log or in one of them. Raises `MySQLError`.
+        """
+        try:
+            with own_connection(self._upstream.route, self._upstream.endpoint) as source:
+                end = read_binlog_end(source)
+                state, last = self._await_log(lambda file: file.source_end.reaches(end))
+                if last.source_end.reaches(end):
+                    return []
+                if end.file == last.source_name and has_gtids(state, read_logged_gtids(source)):
+                    return []
+                files = read_binlog_files(source)
+            self._check_fingerprint(last)
+        except Diverged:  # its files will never arrive
+            return []
+        except (QueryError, Refused):  # source.user lacks the privilege; the log's own files must remain visible
+            return []
+        except (ServerError, PurgedError) as exc:
+            raise _no_position(f"the source's files cannot be listed: {exc}") from exc
+        ahead = []
+        for name, size in files:
+            if (served := _coming_name(last, name)) is not None:
+                # The size of an encrypted file includes a header, and is no position.
+                ahead.append(LogFile(served, end.offset if name == end.file else size))
+            if name == end.file:
+                break
+        return ahead
+
     def source_status(self) -> Mapping[str, str | None]:
         """Return the source's row of SHOW MASTER STATUS, read with Kingbus's own account. Raises `MySQLError`."""
-        endpoint, route = self._upstream.endpoint, self._upstream.route
         try:
-            with (
-                contextlib.closing(Wakeup()) as wakeup,
-                contextlib.closing(ServerConnection.open(endpoint, route.settings, wakeup)) as connection,
-            ):
-                connection.set_timeout(_STATUS_SECONDS)
-                check_identity(connection, route.identity)
+            with own_connection(self._upstream.route, self._upstream.endpoint) as connection:
                 rows = connection.table(connection.dialect.show_binlog_status)
         except ServerError as exc:
             raise _no_position(f"source.user cannot read the source's: {exc}") from exc
@@ -102,24 +120,19 @@ class Positions:
         route, deadline = self._upstream.route, time.monotonic() + _CATCH_UP_SECONDS
         while True:
             state, late = self._reader.state(), time.monotonic() >= deadline
-            is_same = (source_identity(state), state.metadata.source.since_file) == (route.identity, route.since_file)
-            if is_same and state.file is not None and (late or is_far_enough(state.file)):
+            if follows_route(state, route) and state.file is not None and (late or is_far_enough(state.file)):
                 return state, state.file
             if late:
                 raise _no_position("the source is changing")
             time.sleep(_POLL_SECONDS)
 
-    def _has_all(self, state: LogState) -> bool:
-        """Return whether GTIDs show that the log has all of the source's transactions."""
-        executed = state.position
-        if executed is None or isinstance(executed, FilePosition):
-            return False
-        return executed.covers(executed.parse(self._upstream.logged_gtids()))
+    def _check_fingerprint(self, last: CurrentFile) -> None:
+        route = self._upstream.route
+        check_fingerprint(self._upstream.endpoint, route.settings, route.identity, self._fingerprint(last))
 
     def _compare(self, last: CurrentFile) -> None:
-        route = self._upstream.route
         try:
-            check_fingerprint(self._upstream.endpoint, route.settings, route.identity, self._fingerprint(last))
+            self._check_fingerprint(last)
         except Diverged as exc:
             raise _no_position(f"the source was reset or restored, or has purged binlogs: {exc}") from exc
         except (ServerError, PurgedError) as exc:
@@ -150,6 +163,15 @@ class Positions:
                     self._reader.locate(file.id, position)
                     return file.name
         raise _no_position(f"position {position} of the source's {name} is not in the log")
+
+
+def _coming_name(last: CurrentFile, source_name: str) -> str | None:
+    """Return the served name of a file of the source, if that is the log's last file or follows it."""
+    if source_name == last.source_name:
+        return last.name
+    if follows_closely(source_name, last.source_name):
+        return served_name(source_name, last.name, last.source_name)
+    return None
 
 
 def _no_position(reason: str) -> MySQLError:

@@ -21,6 +21,7 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.charsets import UTF8MB4_GENERAL_CI
 from kingbus_node.serve.passthrough.binlog_access import ReadsBinlogError, check_account
+from kingbus_node.serve.passthrough.connection_ids import kill_target
 from kingbus_node.serve.passthrough.node_values import NodeValues
 from kingbus_node.serve.passthrough.relay_connection import RelayConnection
 from kingbus_node.serve.passthrough.route import Route, UnavailableError
@@ -29,6 +30,7 @@ from kingbus_node.serve.passthrough.settings import SessionSettings
 from kingbus_node.serve.passthrough.statements import Evaluate, Kind, StatementPlan, plan
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Grammar
+from kingbus_node.serve.sql.view import LogFile
 from kingbus_node.serve.users import QueryAccount
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.control import CallError
@@ -140,6 +142,8 @@ class PassThrough:
         self._has_slot = True
         self._node_values = NodeValues(self._sql, upstream, self._reader, self._grammar)
         self._settings = SessionSettings(self._sql, upstream)
+        self._sql.source = self
+        self._sql.info.source_session = upstream.session
         with self._fatal_on_source_error():
             self._settings.start(None if at_login == collation else collation)
             if greeted is not None:
@@ -171,9 +175,20 @@ class PassThrough:
             with self._fatal_on_source_error():
                 self._settings.copy_dump_variables()
 
+    def kill_target(self, named_id: int) -> int:
+        """Implement `SourceServices.kill_target`."""
+        assert self._upstream is not None
+        with self._fatal_on_source_error():
+            return kill_target(named_id, self._sql.node.processes(), self._upstream.is_current)
+
+    def files_ahead(self) -> list[LogFile]:
+        """Implement `SourceServices.files_ahead`."""
+        return self._node_values.positions.files_ahead()
+
     def close(self) -> None:
         """Disconnect from the source, and interrupt a statement that still runs there."""
         upstream, self._upstream = self._upstream, None
+        self._sql.source = None
         if upstream is not None:
             upstream.close()
             if upstream.busy:
@@ -231,9 +246,8 @@ class PassThrough:
 
     def _check_offline(self, statement: bytes) -> None:
         escapes = ServerStatus.NO_BACKSLASH_ESCAPES not in self._sql.status
-        self._node_answered_last = (
-            plan(statement, self._grammar, lambda _: None, backslash_escapes=escapes).kind is Kind.NODE
-        )
+        planned = plan(statement, self._grammar, lambda _: None, backslash_escapes=escapes)
+        self._node_answered_last = planned.kind in (Kind.NODE, Kind.PROCESSES)
         if not self._node_answered_last and (
             not _OFFLINE_ALLOWED.match(statement) or _OFFLINE_REFUSED.search(statement)
         ):
@@ -301,7 +315,7 @@ class PassThrough:
             return self._node_values.evaluate(expression)
 
         planned = self._plan(upstream, payload[1:], evaluate)
-        if planned.kind in (Kind.NODE, Kind.POSITION):
+        if planned.kind in (Kind.NODE, Kind.POSITION, Kind.PROCESSES):
             raise _not_preparable_error()
         if planned.kind is Kind.SOURCE and not planned.timeouts:
             self._relay(upstream, payload[:1] + planned.statement)

@@ -15,6 +15,7 @@ from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, Serv
 from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.dbserver.same_server import read_key_like
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, reserved_user_message
+from kingbus_node.serve.sql.view import SourceSession
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire import limits
@@ -83,7 +84,6 @@ class RelayConnection(Queries):
         self.failed = False  # the last response ended with an error
         self.endpoint = endpoint
         self._login = login
-        self._opened = time.monotonic()
         self._buffer = bytearray(_BUFFER)
         self._wakeup = Wakeup()
         connection = ServerConnection.open(
@@ -96,7 +96,9 @@ class RelayConnection(Queries):
             identity = read_key_like(self, route.identity)
             if identity != route.identity:
                 raise Refused(f"{endpoint} is not the source: expected {route.identity}, found {identity}")
-            self._connection_id = int(self.required_value("SELECT CONNECTION_ID()"))
+            opened = time.monotonic()
+            connection_id = int(self.required_value("SELECT CONNECTION_ID()"))
+            self.session = SourceSession(route.identity, connection_id, opened)
         except BaseException:
             self.close()
             raise
@@ -221,22 +223,26 @@ class RelayConnection(Queries):
             poll.register(self._link.fileno(), select.POLLRDHUP)
         return not self.busy and bool(poll.poll(0))
 
-    def logged_gtids(self) -> str:
-        """Return the source's GTID set, or MariaDB's GTID position."""
-        return self.required_value(f"SELECT @@GLOBAL.{self.dialect.logged_gtids_variable}")
+    def is_current(self, session: SourceSession) -> bool:
+        """Return whether this server is known to have opened `session` since its last start. If not, its id may now
+        belong to another session. Raises `MySQLError`.
+        """
+        if session.identity != self.route.identity:
+            return False
+        age = int(time.monotonic() - session.opened)
+        rows = self.fetch("SHOW GLOBAL STATUS LIKE 'Uptime'")
+        uptime = rows[0][1] if rows else None
+        return uptime is not None and uptime.isdigit() and int(uptime) + 1 >= age
 
     def cancel(self) -> None:
         """Interrupt the running statement, over a second connection. A failure is logged."""
+        connection_id = self.session.connection_id
         try:
             with contextlib.closing(RelayConnection(self.route, self.endpoint, self._login)) as other:
-                age = int(time.monotonic() - self._opened)
-                uptime = other.fetch("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]
-                if int(uptime or 0) + 1 >= age:  # after a restart, our id may belong to another session
-                    other.fetch(f"KILL QUERY {self._connection_id}")
+                if other.is_current(self.session):
+                    other.fetch(f"KILL QUERY {connection_id}")
         except (ServerError, MySQLError, ValueError, IndexError) as exc:
-            logger.info(
-                "could not interrupt the statement of connection %d at the source: %s", self._connection_id, exc
-            )
+            logger.info("could not interrupt the statement of connection %d at the source: %s", connection_id, exc)
 
     def close(self) -> None:
         """Disconnect. COM_QUIT keeps the source from counting an aborted client."""

@@ -16,6 +16,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus_node.serve.sql.variable_tables import SERVED_FILES
 from kingbus_node.util.sql_syntax import quoted_pattern
 
 NODE_VARIABLES: Final = frozenset(
@@ -28,6 +29,7 @@ NODE_VARIABLES: Final = frozenset(
         "kingbus_clusters",
         "rpl_semi_sync_master_enabled",
         "rpl_semi_sync_source_enabled",
+        *(variable.name for variable in SERVED_FILES),
     )
 )
 """System variables that describe the node as a binlog server, also in a pass-through session."""
@@ -44,12 +46,10 @@ _NODE_WORD: Final = rf"""
       @@ (?! (?:(?:{_SCOPES})\.)? (?!(?:{"|".join((*sorted(NODE_VARIABLES), *TIMEOUTS))}|{_SCOPES})\b) \w )
     | (?<![a-z_$.]) (?: (?:show|kill|purge)\b
                       | (?:reset|prepare|execute)\b \s*+ [^,)=]  # but no column of that name
-                      | (?:connection_id|binlog_gtid_pos) \s*+ [(/\#-] )
+                      | binlog_gtid_pos \s*+ [(/\#-] )
     | [`"]? (?:{"|".join(TIMEOUTS)}) [`"]? \s*+ [:=/\#-]
 """
-_NODE_WORD_PARTS: Final = tuple(
-    b"@@ show kill purge reset prepare execute connection_id binlog_gtid_pos _timeout".split()
-)
+_NODE_WORD_PARTS: Final = tuple(b"@@ show kill purge reset prepare execute binlog_gtid_pos _timeout".split())
 """Each `_NODE_WORD` has one of these. Looking for them is much faster, and settles most commands."""
 _PAIR_OR_PUNCTUATION: Final = re.compile(rb"[\x81-\xfe][\\`]")
 _SETS_SYNTAX: Final = (re.compile(rb"set(?:\s++(?:names|char)|_client\s*+:?=)"), re.compile(rb"sql_mode\s*+:?="))

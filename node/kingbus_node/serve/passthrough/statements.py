@@ -29,8 +29,6 @@ _STORED_PROGRAMS: Final = ("PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE
 _READING: Final = ("SELECT", "WITH", "VALUES", "SET", "DO", "CALL")
 """The statements that get the node's values. What is written to a table or stored as a definition gets the source's."""
 _WRITE: Final = re.compile(rb"(?i)\s*+(?:insert|replace|update|delete)\b")
-_SOURCE_IDS: Final = ("IS_USED_LOCK", "PS_THREAD_ID", "PSEUDO_THREAD_ID")
-"""Functions and variables that return or take the source's connection ids."""
 _NESTED: Final = "a KILL or binlog statement"
 # fmt: off
 _BEFORE_SELECT_LIST: Final = (
@@ -57,11 +55,13 @@ class Kind(Enum):
     VARIABLES = auto()
     STATUS = auto()
     GRANTS = auto()
+    PROCESSES = auto()
 
 
 _SHOW: Final[dict[str, Kind]] = {
     **dict.fromkeys(("BINARY LOG STATUS", "MASTER STATUS", "BINLOG STATUS"), Kind.POSITION),
-    **dict.fromkeys(("BINARY LOGS", "MASTER LOGS", "BINLOG EVENTS", "PROCESSLIST", "FULL PROCESSLIST"), Kind.NODE),
+    **dict.fromkeys(("BINARY LOGS", "MASTER LOGS", "BINLOG EVENTS"), Kind.NODE),
+    **dict.fromkeys(("PROCESSLIST", "FULL PROCESSLIST"), Kind.PROCESSES),
     **dict.fromkeys(("REPLICAS", "REPLICA", "SLAVE", "ALL SLAVES", "ALL REPLICAS"), Kind.NODE),
     **dict.fromkeys(("WARNINGS", "ERRORS", "COUNT"), Kind.WARNINGS),
     "VARIABLES": Kind.VARIABLES,
@@ -201,7 +201,7 @@ def _without_set_statement(tokens: list[Token]) -> list[Token]:
 
 def _show_kind(tokens: Sequence[Token]) -> Kind:
     words = [token.value.upper() for token in tokens if token.kind not in (TokenKind.OPERATOR, TokenKind.END)]
-    if words in (["GRANTS"], ["GRANTS", "FOR", "CURRENT_USER"]):
+    if words == ["GRANTS"] or words[:3] == ["GRANTS", "FOR", "CURRENT_USER"]:
         return Kind.GRANTS
     if words and words[0] in ("GLOBAL", "SESSION", "LOCAL"):
         del words[0]
@@ -274,9 +274,6 @@ def _label(text: str, plain: str, grammar: Grammar) -> str:
 
 def _node_expressions(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
     """Yield the first and last token index of each expression that the node must evaluate, such as @@server_id."""
-    # A query on a table, such as the process list, compares CONNECTION_ID() with the source's ids.
-    reads_table = any(a.is_word("FROM") and not b.is_word("DUAL") for a, b in itertools.pairwise(tokens))
-    has_source_ids = reads_table or any(token.is_word(*_SOURCE_IDS) for token in tokens)
     is_set = tokens[0].is_word("SET")
     for at, token in enumerate(tokens[:-2]):
         if token.is_operator("@@"):
@@ -284,10 +281,9 @@ def _node_expressions(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
             assigned = is_set and tokens[last + 1].is_operator("=", ":=")
             if tokens[last].value.lower() in NODE_VARIABLES and not assigned:
                 yield at, last
-        elif tokens[at + 1].is_operator("("):
-            if token.is_word("CONNECTION_ID") and tokens[at + 2].is_operator(")") and not has_source_ids:
-                yield at, at + 2
-            elif token.is_word("BINLOG_GTID_POS") and _are_file_and_position(tokens[at + 2 : at + 6]):
+        elif token.is_word("BINLOG_GTID_POS") and tokens[at + 1].is_operator("("):
+            arguments = tokens[at + 2 : at + 6]
+            if _are_file_and_position(arguments):
                 yield at, at + 5
 
 

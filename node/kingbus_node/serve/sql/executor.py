@@ -113,14 +113,15 @@ class SqlSession(SessionState):
 
     def kill(self, connection_id: int, *, query_only: bool = False) -> None:
         """Execute KILL or COM_PROCESS_KILL. Killing another user's connection needs CONNECTION ADMIN."""
-        if connection_id == self.info.connection_id:
+        target = connection_id if self.source is None else self.source.kill_target(connection_id)
+        if target == self.info.connection_id:
             if query_only:
                 raise interrupted_error()
             code = ErrorCode.CONNECTION_KILLED if self.view.mariadb else ErrorCode.QUERY_INTERRUPTED
             text = "Connection was killed" if self.view.mariadb else INTERRUPTED
             raise fatal_error(code, text)
         owner = None if Privilege.CONNECTION_ADMIN in self.info.privileges else self.info.user
-        match self.node.kill(connection_id, owner, query_only=query_only):
+        match self.node.kill(target, owner, query_only=query_only):
             case KillOutcome.DENIED:
                 raise error(ErrorCode.KILL_DENIED, f"You are not owner of thread {connection_id}")
             case KillOutcome.UNKNOWN:

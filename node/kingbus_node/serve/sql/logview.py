@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.binlog.filtering.transactions import Options, Rewriter, rewriter_for
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.serve.settings import ServeOptions
+from kingbus_node.serve.settings import ServedRetention, ServeOptions
 from kingbus_node.serve.sql.logevents import position_at, read_events
 from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.store.catalogue import FileInfo
@@ -34,7 +34,15 @@ def cluster_chain(metadata: Metadata) -> str:
 class LogView:
     """The server that a node presents to its clients. All values are current. Thread-safe."""
 
-    def __init__(self, reader: LogReader, options: ServeOptions, *, port: int, started: float) -> None:
+    def __init__(
+        self,
+        reader: LogReader,
+        options: ServeOptions,
+        *,
+        port: int,
+        started: float,
+        retention: Callable[[], ServedRetention] = ServedRetention,
+    ) -> None:
         """`port` is the one that was bound. `started` is the ``time.monotonic()`` value from which uptime counts."""
         self._reader = reader
         self._version = options.version
@@ -44,6 +52,7 @@ class LogView:
         self.tls_required = options.tls_require
         self.compression_algorithms = options.compression_algorithms
         self.max_connections = options.max_connections
+        self.retention = retention
         self._started = started
 
     def unready_reason(self) -> str | None:
@@ -114,6 +123,9 @@ class LogView:
     def log_files(self) -> Iterator[LogFile]:
         """Return the retained binlog files, oldest first."""
         return (LogFile(file.name, file.end_pos) for file in self._reader.files())
+
+    def has_file(self, name: str) -> bool:
+        return self._reader.file_by_name(name) is not None
 
     def current_file(self) -> LogFile | None:
         """Return the newest binlog file, up to its committed end."""

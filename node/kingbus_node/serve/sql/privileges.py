@@ -84,16 +84,16 @@ def grants(user: str, granted: Privileges, *, require_tls: bool, mariadb: bool) 
     return [first, f"GRANT {dynamic} ON *.* TO {account}"] if dynamic else [first]
 
 
-def filter_grants(user: str, tables: TableFilter | None) -> list[str]:
-    """Return the row of SHOW GRANTS for a user's table filter, if it has one.
+def filter_comment(tables: TableFilter | None) -> str:
+    """Return the text that follows a user's first row for ``*.*`` in SHOW GRANTS: its table filter, if it has one.
 
-    Clients parse these rows, so it is a statement that grants nothing, with the filter in a comment.
+    Clients parse these rows, so it is a comment.
     """
     if tables is None:
-        return []
+        return ""
     text = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in str(tables))
     text = re.sub(r"(?<=\*)(?=/)|(?<=/)(?=\*)", r"\\", text)  # a pattern must not end the comment, or begin another
-    return [f"GRANT USAGE ON *.* TO {_account(user)} /* binlog tables: {text} */"]
+    return f" /* binlog tables: {text} */"
 
 
 def _account(user: str) -> str:

@@ -16,7 +16,7 @@ from kingbus_node.serve.sql.modes import sql_mode_flags
 from kingbus_node.serve.sql.privileges import check
 from kingbus_node.serve.sql.statements import to_bytes
 from kingbus_node.serve.sql.variables import SystemVariables, format_value
-from kingbus_node.serve.sql.view import NodeServices
+from kingbus_node.serve.sql.view import NodeServices, SourceServices
 from kingbus_node.wire import limits
 from kingbus_node.wire.capabilities import ServerStatus
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -45,6 +45,7 @@ class SessionState:
         self.variables = SystemVariables(view, info)
         self.database: str | None = None
         self.passes_through = False  # the session's tables and snapshots are the source's
+        self.source: SourceServices | None = None  # while the session is connected to the source
         self.diagnostic: Diagnostic | None = None
         self.started = 0.0  # Unix time at which the statement began
         self._bytes_read = 0  # bytes read by the current statement

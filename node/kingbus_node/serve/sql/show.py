@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import itertools
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from kingbus_node.serve.sql.privileges import Privilege, filter_grants, grants
+from kingbus_node.serve.sql.privileges import Privilege, filter_comment, grants
 from kingbus_node.serve.sql.replica_status import replica_status
 from kingbus_node.serve.sql.session_state import SessionState
 from kingbus_node.serve.sql.statements import (
@@ -22,6 +22,7 @@ from kingbus_node.serve.sql.statements import (
     ShowVariables,
     ShowWarnings,
 )
+from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, error
 from kingbus_node.wire.resultset import (
@@ -139,11 +140,21 @@ def _replica_status(session: SessionState, show: Show) -> ResultSet:
 
 def _binary_logs(session: SessionState) -> ResultSet:
     columns = [text_column("Log_name"), integer_column("File_size")]
-    files = session.interruptible(session.view.log_files())
+    ahead = () if session.source is None else session.source.files_ahead()
+    files = session.interruptible(_with_files_ahead(session.view.log_files(), ahead))
     if session.view.mariadb or session.view.version.startswith("5."):
         return ResultSet(columns, (_row(*file) for file in files))
     columns.append(text_column("Encrypted", 12))
     return ResultSet(columns, (_row(*file, "No") for file in files))
+
+
+def _with_files_ahead(stored: Iterable[LogFile], ahead: Iterable[LogFile]) -> Iterator[LogFile]:
+    """Yield the log's files and then those that have not arrived yet, so that any reported position is in one."""
+    sizes = dict(ahead)
+    for file in stored:
+        size_at_source = sizes.pop(file.name, 0)
+        yield LogFile(file.name, max(file.size, size_at_source))
+    yield from itertools.starmap(LogFile, sizes.items())
 
 
 def _binary_log_status(session: SessionState) -> ResultSet:
@@ -216,10 +227,31 @@ def show_events(session: SessionState, show: ShowBinlogEvents) -> ResultSet:
         integer_column("End_log_pos", 12),
         text_column("Info", 80),
     )
-    events = session.interruptible(session.view.events(show.file, show.position, session.info.tables))
+    events = session.interruptible(_events(session, show))
     end = sys.maxsize if show.count is None else show.offset + show.count  # 18446744073709551615 means all rows
     selected = itertools.islice(events, min(show.offset, sys.maxsize), min(end, sys.maxsize))
     return ResultSet(columns, itertools.starmap(_row, selected))
+
+
+def _events(session: SessionState, show: ShowBinlogEvents) -> Iterator[LogEvent]:
+    """Return a file's events. In a pass-through session, they end with an error if the source has more."""
+    view = session.view
+    if session.source is None:
+        return view.events(show.file, show.position, session.info.tables)
+    name = show.file or next((file.name for file in view.log_files()), "")
+    current = view.current_file()
+    is_stored = view.has_file(name)
+    is_closed = is_stored and current is not None and name != current.name
+    if is_closed or name not in dict(session.source.files_ahead()):
+        return view.events(show.file, show.position, session.info.tables)
+    stored = view.events(name, show.position, session.info.tables) if is_stored else ()
+    return _incomplete_events(stored, name)
+
+
+def _incomplete_events(stored: Iterable[LogEvent], name: str) -> Iterator[LogEvent]:
+    yield from stored
+    text = f"The rest of {name} has not reached this node yet. Check `kingbus status`, then try again"
+    raise error(ErrorCode.UNKNOWN_ERROR, text)
 
 
 def show_grants(session: SessionState, show: ShowGrants) -> ResultSet:
@@ -235,7 +267,7 @@ def show_grants(session: SessionState, show: ShowGrants) -> ResultSet:
         message = f"There is no such grant defined for user '{own}' on host '{host}'"
         raise error(ErrorCode.NONEXISTING_GRANT, message)
     lines = grants(own, session.info.privileges, require_tls=session.info.require_tls, mariadb=mariadb)
-    lines += filter_grants(own, session.info.tables)
+    lines[0] += filter_comment(session.info.tables)
     column = text_column(f"Grants for {own}@%", 4096)
     return ResultSet([column], [(line.encode("utf-8", "surrogateescape"),) for line in lines])
 

@@ -17,6 +17,7 @@ from kingbus_node.store.source_variables import VariableValue
 MAX_NET_TIMEOUT: Final = 86400
 """The greatest net_read_timeout and net_write_timeout that a session may set, in seconds."""
 MAX_WAIT_TIMEOUT: Final = 28800
+_DAY: Final = 86400
 
 
 class Scope(Enum):
@@ -74,9 +75,38 @@ def _b(name: str, value: VariableValue | Getter, only: Availability = Availabili
     return Variable(name, Scope.BOTH, value, only)
 
 
+def _base_name(view: LogView) -> str:
+    current = view.current_file()
+    return "binlog" if current is None else current.name.rsplit(".", 1)[0]
+
+
+def _expire_logs_days(view: LogView) -> int | float:
+    seconds = view.retention().seconds
+    if view.mariadb:
+        return seconds / _DAY
+    if seconds and view.version.startswith("5."):
+        return max(1, seconds // _DAY)  # it has only whole days, and 0 is no limit
+    return 0  # as in MySQL 8.0, when binlog_expire_logs_seconds is set
+
+
 _COLLATION: Final = _by_flavor("utf8mb4_0900_ai_ci", "utf8mb4_general_ci")
 
+SERVED_FILES: Final = (
+    _g("log_bin_basename", _base_name),
+    _g("log_bin_index", lambda view: f"{_base_name(view)}.index", Availability.AS_SOURCE),
+    _g("binlog_encryption", False, Availability.AS_SOURCE),
+    _g("encrypt_binlog", False, Availability.AS_SOURCE),
+    _g("binlog_expire_logs_seconds", lambda view: view.retention().seconds),
+    _g("expire_logs_days", _expire_logs_days, Availability.AS_SOURCE),
+    _g("binlog_expire_logs_auto_purge", True, Availability.AS_SOURCE),
+    _g("max_binlog_total_size", lambda view: view.retention().max_bytes, Availability.AS_SOURCE),
+    _g("binlog_space_limit", lambda view: view.retention().max_bytes, Availability.AS_SOURCE),
+    _g("slave_connections_needed_for_purge", 0, Availability.AS_SOURCE),
+)
+"""The variables that say how binlog files are named, stored and purged. Those about their content are the source's."""
+
 OWN: Final = (
+    *SERVED_FILES,
     # Identity
     _g("server_id", lambda view: view.server_id),
     _g("server_uuid", lambda view: view.server_uuid, Availability.MYSQL),
@@ -93,7 +123,6 @@ OWN: Final = (
     _g("kingbus_clusters", lambda view: view.clusters),
     # Role
     _g("log_bin", True),
-    _g("log_bin_basename", "binlog"),
     _g("log_replica_updates", True, Availability.MYSQL),
     _g("log_slave_updates", True),
     _g("read_only", True),
@@ -124,8 +153,6 @@ OWN: Final = (
     _g("gtid_slave_pos", "", Availability.MARIADB),
     _g("wsrep_start_position", None, Availability.AS_SOURCE),
     # Limits
-    _g("binlog_expire_logs_seconds", 0),
-    _g("expire_logs_days", _by_flavor(0, 0.0), Availability.AS_SOURCE),
     _g("max_connections", lambda view: view.max_connections),
     _g("max_user_connections", 0, Availability.AS_SOURCE),
     _g("connect_timeout", 10, Availability.AS_SOURCE),
@@ -142,7 +169,9 @@ OWN: Final = (
     Variable("rand_seed2", Scope.SESSION, 0, Availability.AS_SOURCE),
     Variable("statement_id", Scope.SESSION, None, Availability.AS_SOURCE),
 )
-"""The variables that describe the node. Their names are `store.source_variables.NODE_VARIABLES`."""
+"""The variables that describe the node. They include all `store.source_variables.NODE_VARIABLES`. For the others, the
+log keeps the source's values, which nodes of older releases report.
+"""
 
 DEFAULTS: Final = (
     _g("enforce_gtid_consistency", "ON", Availability.MYSQL),

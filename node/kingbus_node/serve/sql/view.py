@@ -40,6 +40,15 @@ class ConnectedReplica:
 
 
 @dataclass(frozen=True, slots=True)
+class SourceSession:
+    """The session that a pass-through connection has at the source, or had before it became a dump."""
+
+    identity: str  # the `ServerIdentity.key` of the server
+    connection_id: int  # at that server
+    opened: float  # by time.monotonic, which all processes of a node share
+
+
+@dataclass(frozen=True, slots=True)
 class Process:
     """A row of SHOW PROCESSLIST. `seconds`: the time in the current state."""
 
@@ -51,6 +60,7 @@ class Process:
     seconds: int
     state: str
     info: str | None
+    source_session: SourceSession | None = None
 
 
 def dump_command(*, by_gtid: bool, mariadb: bool) -> str:
@@ -81,6 +91,16 @@ class KillOutcome(StrEnum):
     ENDED = "ended"
     UNKNOWN = "unknown"  # there is no such connection
     DENIED = "denied"  # it belongs to another user, or has not logged in yet
+
+
+class SourceServices(Protocol):
+    """Access to the source, for the statements of a pass-through session that the node answers."""
+
+    def kill_target(self, named_id: int) -> int:
+        """Return the node's id for the connection that a KILL names by either of its ids. Raises `MySQLError`."""
+
+    def files_ahead(self) -> Sequence[LogFile]:
+        """Return the files of which the log still lacks a part or all, with their full sizes. Raises `MySQLError`."""
 
 
 class NodeServices(Protocol):
