@@ -43,6 +43,7 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
 
     def prepare(server: ManagedServer) -> None:
         server.stop_replication()
+        server.rotate_binlog()
         server.enable_semi_sync()
 
     def stop_writes(server: ManagedServer) -> None:
