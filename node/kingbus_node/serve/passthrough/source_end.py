@@ -128,7 +128,7 @@ class DumpEnd:
         idle_seconds = self._idle_seconds(state)
         if idle_seconds >= _IDLE_SECONDS and has_gtids(state, end.gtids):
             return state.visible_index
-        if state.metadata.source.since_file != end.route.since_file:
+        if not follows_route(state, end.route):
             raise _incomplete("the source has changed")
         if idle_seconds >= _STALL_SECONDS:
             raise _incomplete(f"the log is behind the source, and has not grown for {_STALL_SECONDS:g} s")
