@@ -89,13 +89,18 @@ class Files:
 
 
 @pytest.fixture
-def files(tmp_path):
+def files(tmp_path, monkeypatch):
+    monkeypatch.setattr(stream, "_CLOSE_TIMEOUT", 0)
     with ServedLog(tmp_path, Flavor.MYSQL, target=1) as served:
         yield Files(served)
 
 
 def zongji(*arguments, **options):
     return replace(by_position(*arguments, **options), file_ends_with_nul=True)
+
+
+def is_retryable_error(packet):
+    return packet[:3] == struct.pack("<BH", 0xFF, ErrorCode.SERVER_SHUTDOWN)
 
 
 def timed_rotates(answer):
@@ -136,16 +141,17 @@ def test_other_readers_keep_their_connection_and_get_no_timed_rotate(files, clie
 def test_zongji_is_disconnected_before_new_table_ids_and_resumes(files, change):
     after_commit = files.add_change(change)
     answer = files.served.run(zongji())
-    assert answer.error.code == ErrorCode.SERVER_SHUTDOWN
+    assert is_retryable_error(answer.end)
     assert answer.types.count(EventType.TABLE_MAP) == 1
     rotate = Rotate.parse(answer.events[-2], True)
     for request in (zongji(rotate.position, rotate.name), zongji(after_commit, name_of(1))):
         resumed = files.served.run(request)
-        assert resumed.error is None
+        assert not is_retryable_error(resumed.end)
         assert resumed.types.count(EventType.TABLE_MAP) == 1
 
 
-def test_zongji_at_the_end_of_the_log_is_disconnected_too(files):
+def test_zongji_at_the_end_of_the_log_gets_the_error_on_an_open_connection(files, monkeypatch):
+    monkeypatch.setattr(stream, "_CLOSE_TIMEOUT", 600)
     end = files.add(1)
     with files.served.start(zongji(end, name_of(1), flags=0)) as client:
         client.events(2)
@@ -155,7 +161,10 @@ def test_zongji_at_the_end_of_the_log_is_disconnected_too(files):
         files.served.registry.wake_all()
         client.events(4)
         files.add(100_001)
-        assert client.wait_end().code == ErrorCode.SERVER_SHUTDOWN
+        client.events(2)
+        assert is_retryable_error(client.packet())
+        client.thread.join(0.1)
+        assert client.thread.is_alive()
 
 
 def test_zongji_keeps_its_connection_at_ordinary_rotations(files):
@@ -167,9 +176,21 @@ def test_zongji_keeps_its_connection_at_ordinary_rotations(files):
 def test_zongji_whose_tables_were_idle_does_not_reconnect_forever(files, monkeypatch):
     monkeypatch.setattr(stream, "_CHECKPOINT_PAUSE", 0.01)
     files.add_change("switch")
-    assert [files.served.run(zongji()).error is None for _ in range(3)] == [False, False, True]
-    assert files.served.run(zongji(server_id=6)).error.code == ErrorCode.SERVER_SHUTDOWN
-    assert files.served.run(zongji(4, name_of(1))).error.code == ErrorCode.SERVER_SHUTDOWN
+    assert [is_retryable_error(files.served.run(zongji()).end) for _ in range(3)] == [True, True, False]
+    assert is_retryable_error(files.served.run(zongji(server_id=6)).end)
+    assert is_retryable_error(files.served.run(zongji(4, name_of(1))).end)
+
+
+def test_zongji_that_keeps_failing_before_its_first_row_is_not_let_through(files, monkeypatch):
+    """That happens while the source is down, because ZongJi queries each table's columns."""
+    monkeypatch.setattr(stream, "_CHECKPOINT_PAUSE", 600)
+    files.add_change("switch")
+    sent = len(files.served.run(zongji()).events)
+    for _ in range(3):
+        with files.served.start(zongji()) as client:
+            client.events(sent)
+    monkeypatch.setattr(stream, "_CHECKPOINT_PAUSE", 0)
+    assert is_retryable_error(files.served.run(zongji()).end)
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ import time
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Final, NoReturn
+from typing import Final
 
 import numpy as np
 
@@ -103,6 +103,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import accepted_purged
 from kingbus_node.wire.commands import DumpFlag, DumpKind, DumpRequest
 from kingbus_node.wire.errors import MySQLError, shutting_down, unknown_command
+from kingbus_node.wire.resultset import err_packet
 
 _EOF: Final = b"\xfe\0\0\x02\0"  # no warnings; status: autocommit
 _HEARTBEATS: Final = (EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
@@ -114,6 +115,7 @@ _MIN_PERIOD: Final = 0.001  # seconds; also a replica's minimum SOURCE_HEARTBEAT
 _MAX_POLL_MS: Final = 2**31 - 1  # a heartbeat period can be longer: up to 4294967 s
 _INPUT_INTERVAL: Final = 0.2  # seconds between reads of a live dump's acknowledgements, which only the status uses
 _CHECKPOINT_PAUSE: Final = 10.0  # seconds for `Disconnect.AFTER_CHECKPOINT`
+_CLOSE_TIMEOUT: Final = 60.0  # seconds that such a client then gets to reach the error, and to close its connection
 _END_INTERVAL: Final = 0.25  # seconds between calls of `may_end` while the log does not grow
 _MAX_SHARED_LEVEL: Final = 6  # of zstd; higher levels are slow enough to delay the other dumps of the shared loop
 
@@ -461,7 +463,8 @@ class _Stream:
             return self._wait_at_end(cursor)
         self._flush()
         if self._disconnect is not Disconnect.NO:
-            self._end_for_new_table_ids()
+            self._end_for_new_table_ids(block.file_id)
+            return False
         if block.complete:
             record = block.records[-1]
             self._record_progress(block.last_index, int(record["end_pos"]), int(record["timestamp"]))
@@ -469,14 +472,24 @@ class _Stream:
                 self._go_live(cursor)
         return more
 
-    def _end_for_new_table_ids(self) -> NoReturn:
+    def _end_for_new_table_ids(self, file_id: int) -> None:
         """End the dump of a client that forgets table ids in no other way (rule 11)."""
+        dump = self._dump
         if self._disconnect is Disconnect.AFTER_CHECKPOINT:
-            deadline = time.monotonic() + _CHECKPOINT_PAUSE
-            while self._dump.stop is None and (remaining := deadline - time.monotonic()) > 0:
-                self._wait(remaining)
-                self._dump.wakeup.clear()
-        raise table_ids_changed(self._artificial.file)
+            self._keep_open(_CHECKPOINT_PAUSE)
+            if dump.stop is None:
+                self._registry.disconnects.record_pause(dump.info.user, dump.request, file_id)
+        self._out.add_packet(err_packet(table_ids_changed(self._artificial.file)))
+        self._flush()
+        # ZongJi drops the events that it has not parsed yet as soon as the connection closes, and the ROTATE with them.
+        self._keep_open(_CLOSE_TIMEOUT)
+
+    def _keep_open(self, seconds: float) -> None:
+        """Send nothing for so long, or until the dump is stopped. Raises `DisconnectedError` if the client leaves."""
+        deadline = time.monotonic() + seconds
+        while self._dump.stop is None and (remaining := deadline - time.monotonic()) > 0:
+            self._wait(remaining)
+            self._dump.wakeup.clear()
 
     def _read(self, cursor: Cursor) -> Block | None:
         """Read the next block. On a failure in the middle of an event, abort the connection.

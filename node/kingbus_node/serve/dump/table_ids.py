@@ -50,9 +50,9 @@ class Disconnects:
         self._paused: dict[tuple[str, int, int], DumpRequest | None] = {}
         self._lock = threading.Lock()
 
-    def decide(self, user: str, request: DumpRequest, file: FileInfo) -> Disconnect:
-        """Return what happens to a dump that has reached `file` with old table ids, and record that."""
-        key = (user, request.server_id, file.id)
+    def decide(self, user: str, request: DumpRequest, file_id: int) -> Disconnect:
+        """Return what happens to a dump that has reached a file with old table ids."""
+        key = (user, request.server_id, file_id)
         with self._lock:
             if key not in self._paused:
                 if len(self._paused) == _REMEMBERED_DISCONNECTS:
@@ -61,8 +61,14 @@ class Disconnects:
                 return Disconnect.NOW
             if self._paused[key] == request:
                 return Disconnect.NO
-            self._paused[key] = request
             return Disconnect.AFTER_CHECKPOINT
+
+    def record_pause(self, user: str, request: DumpRequest, file_id: int) -> None:
+        """Record that a reader has stayed for the whole pause. One that has left may have failed before any row."""
+        key = (user, request.server_id, file_id)
+        with self._lock:
+            if key in self._paused:
+                self._paused[key] = request
 
 
 class CachedTableIds:
@@ -102,4 +108,4 @@ class CachedTableIds:
         if continues_series(previous, file) and not has_restarted:
             return Disconnect.NO
         self._has_ids = False
-        return self._disconnects.decide(self._dump.info.user, self._dump.request, file)
+        return self._disconnects.decide(self._dump.info.user, self._dump.request, file.id)
