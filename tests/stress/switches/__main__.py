@@ -13,8 +13,6 @@ from support.forking import client as forking
 from support.servers.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.replication import ReplicationBroken
-from kingbus_node.demo.waiting import Timeout
 from stress.switches.draws import CLIENTS, ROUNDS_PER_SEED, draw_rounds
 from stress.switches.rounds import run_rounds
 
@@ -51,7 +49,7 @@ def main():
         try:
             with temporary_pool("switches", lean=True) as pool:
                 run_rounds(pool, args.release, seed, rounds, log, counts)
-        except (AssertionError, ReplicationBroken, Timeout) as error:
+        except Exception as error:  # noqa: BLE001 - the next seed has its own cluster
             log(traceback.format_exc())
             summary = str(error).partition("\n")[0]
             failures.append(f'FAILED: {summary}\n  make switches ARGS="--seed {seed} --rounds {len(rounds)} {options}"')

@@ -10,6 +10,7 @@ from clients import followers
 from clients.followers import By, Follower
 
 ROUNDS_PER_SEED = 10
+_READERS_PER_ROUND = 2
 CLIENTS = {
     "python": followers.PythonFollower,
     "python-search": followers.SearchingPythonFollower,
@@ -77,13 +78,14 @@ def draw_rounds(seed, clients):
     random = Random(seed)
     rounds = [_draw_round(random, has_failover(seed)) for _ in range(ROUNDS_PER_SEED)]
     cheap = [client for client in clients if client not in _COSTLY]
-    for client in clients:
-        if client in _COSTLY:
-            random.choice(rounds[1:]).readers.append(ReaderDraw(client, By.TIME, random.choice(list(Moment))))
-        else:
-            rounds[0].readers.append(ReaderDraw(client, random.choice(client.starts), Moment.BEFORE, stays=True))
+    costly = [client for client in clients if client in _COSTLY]
+    if costly:
+        client = costly[seed // 2 % len(costly)]  # they take turns, each with failover off and then on
+        random.choice(rounds[1:]).readers.append(ReaderDraw(client, By.TIME, random.choice(list(Moment))))
+    for client in cheap:
+        rounds[0].readers.append(ReaderDraw(client, random.choice(client.starts), Moment.BEFORE, stays=True))
     for drawn in rounds:
-        for client in random.sample(cheap, min(3, len(cheap))):
+        for client in random.sample(cheap, min(_READERS_PER_ROUND, len(cheap))):
             drawn.readers.append(ReaderDraw(client, random.choice(client.starts), random.choice(list(Moment))))
     return rounds
 

@@ -19,6 +19,7 @@ from stress.switches.starts import Listing, draw_starts
 from stress.switches.testbeds import PromotingTestbed, SwitchingTestbed
 
 REUSED_NUMBERS = "table numbers with several meanings"
+_SLOW_SECONDS = 20
 
 
 def run_rounds(pool, release, seed, rounds, log, counts):
@@ -26,7 +27,7 @@ def run_rounds(pool, release, seed, rounds, log, counts):
     random = Random(seed)
     kind = PromotingTestbed if has_failover(seed) else SwitchingTestbed
     with closing(kind(pool, release, random)) as testbed, ExitStack() as cleanup:
-        run = _Run(testbed, pool.directory, random, cleanup)
+        run = _Run(testbed, pool.directory, random, cleanup, log)
         for number, drawn in enumerate(rounds, 1):
             log(f"seed {seed}, round {number}: {drawn}")
             counts["rows compared"] += run.play(drawn, f"round {number}")
@@ -42,11 +43,12 @@ def run_rounds(pool, release, seed, rounds, log, counts):
 class _Run:
     """The readers of one testbed. `cleanup` ends those that are left."""
 
-    def __init__(self, testbed, directory, random, cleanup):
+    def __init__(self, testbed, directory, random, cleanup, log):
         self._testbed = testbed
         self._directory = directory
         self._random = random
         self._cleanup = cleanup
+        self._log = log
         self._server_ids = itertools.count(5000, 10)  # Flink CDC takes several
         self._staying = []
         self._leaving = []
@@ -86,12 +88,13 @@ class _Run:
         return range(self._first_second, int(time.time()))
 
     def _start_readers(self, drawn, moment):
+        readers = [reader for reader in drawn.readers if reader.moment is moment]
+        if not readers:
+            return
         testbed = self._testbed
         node_listing = Listing.read(testbed.steady_node.port)
         replica_listing = Listing.read(testbed.replica.port)
-        for reader in drawn.readers:
-            if reader.moment is not moment:
-                continue
+        for reader in readers:
             node = self._random.choice(testbed.cluster.nodes) if reader.client.resumes else testbed.steady_node
             tables = [writes.MARKER_TABLE, *self._random.sample(writes.TABLES[1:], 10)]
             start, same = draw_starts(self._random, reader.by, node_listing, replica_listing, self._past_seconds())
@@ -123,4 +126,8 @@ class _Run:
         writes.write_marker(self._testbed.source, marker)
         wait_caught_up(self._testbed.source, self._testbed.replica)
         for twins in readers:
+            began = time.monotonic()
             twins.compare(marker)
+            waited = time.monotonic() - began
+            if waited > _SLOW_SECONDS:
+                self._log(f"waited {waited:.0f} s for {twins.name}: {twins.at_node.describe()}")

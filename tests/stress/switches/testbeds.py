@@ -62,7 +62,7 @@ class Testbed:
     def lagging(self, lag):
         """Keep new transactions from a follower or from the cluster inside the context."""
         if lag is Lag.FOLLOWER:
-            follower = self._find_spare_follower()
+            follower = self.cluster.followers(self.cluster.wait_leader())[-1]  # never the first, steady node
             follower.pause()
             try:
                 yield
@@ -74,9 +74,6 @@ class Testbed:
             kingbus(self.steady_node, "source", "start")
         else:
             yield
-
-    def _find_spare_follower(self):
-        return self.cluster.followers(self.cluster.wait_leader())[-1]
 
     def _others(self):
         return [server for server in self._servers if server is not self.source]
