@@ -8,7 +8,6 @@ from decimal import Decimal
 
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve.sql.privileges import ALL, Privileges
-from kingbus_node.serve.sql.view import SourceSession
 from kingbus_node.wire import limits
 from kingbus_node.wire.auth import Account
 from kingbus_node.wire.commands import Registration
@@ -17,6 +16,15 @@ _LEADING_INTEGER = re.compile(rb"\s*[+-]?\d{1,20}")
 
 UserValue = bytes | int | Decimal | None
 """A user variable's value: a string (bytes, as sent), an integer, a decimal, or NULL."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceSession:
+    """The session that a pass-through connection has at the source, or had before it became a dump."""
+
+    identity: str  # the `ServerIdentity.key` of the server
+    connection_id: int  # at that server
+    opened: float  # by time.monotonic, which all processes of a node share
 
 
 @dataclass(slots=True)

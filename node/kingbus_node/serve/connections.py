@@ -13,10 +13,11 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.cluster.filtered_replicas import bounded
+from kingbus_node.serve.connection_info import SourceSession
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.settings import ServedRetention
-from kingbus_node.serve.sql.view import DUMP_STATE, ConnectedReplica, Process, SourceSession, dump_command
+from kingbus_node.serve.sql.view import DUMP_STATE, ConnectedReplica, Process, dump_command
 from kingbus_node.util.eviction import choose_eviction
 from kingbus_node.wire import limits
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from kingbus_node.serve.connection_info import SourceSession
 from kingbus_node.serve.passthrough.connection_ids import kill_target
-from kingbus_node.serve.sql.view import Process, SourceSession
+from kingbus_node.serve.sql.view import Process
 from kingbus_node.wire.errors import ErrorCode, MySQLError
 
 

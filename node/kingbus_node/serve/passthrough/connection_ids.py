@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kingbus_node.serve.sql.view import Process, SourceSession
+from kingbus_node.serve.connection_info import SourceSession
+from kingbus_node.serve.sql.view import Process
 from kingbus_node.wire.errors import ErrorCode, error
 from kingbus_node.wire.resultset import Value
 

@@ -14,8 +14,8 @@ from kingbus_node.dbserver.client.connection import ClientLogin, ServerConnectio
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.queries import Queries, Row
 from kingbus_node.dbserver.same_server import read_key_like
+from kingbus_node.serve.connection_info import SourceSession
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, reserved_user_message
-from kingbus_node.serve.sql.view import SourceSession
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire import limits

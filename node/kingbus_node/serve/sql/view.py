@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple, Protocol
 
+from kingbus_node.serve.connection_info import SourceSession
+
 
 class LogFile(NamedTuple):
     """A row of SHOW BINARY LOGS. `size` is the end position, which clients use to measure lag and to stop reading.
@@ -37,15 +39,6 @@ class ConnectedReplica:
     host: str
     port: int
     uuid: str
-
-
-@dataclass(frozen=True, slots=True)
-class SourceSession:
-    """The session that a pass-through connection has at the source, or had before it became a dump."""
-
-    identity: str  # the `ServerIdentity.key` of the server
-    connection_id: int  # at that server
-    opened: float  # by time.monotonic, which all processes of a node share
 
 
 @dataclass(frozen=True, slots=True)
