@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
-from compatibility.versions import BEFORE_BACKUPS, BEFORE_UNDO, FIRST, Version, VersionedNode
+from compatibility.versions import BEFORE_BACKUPS, BEFORE_DOUBTS, BEFORE_UNDO, FIRST, Version, VersionedNode
 from kingbus_node.cli.app import main
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -148,11 +148,11 @@ def forget_filtered_needs_a_leader_that_has_it(
 
 @_forwards("order/record_comparison")
 def record_comparison_needs_a_leader_that_has_it(
-    _mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
+    mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
 ) -> None:
     body = {"identity": "server_id:9", "seconds": 1, "equal": True}
     status, _ = follower.request("POST", "/v1/source/comparisons", body)
-    assert status == (501 if leader.version is Version.OLD else 404)
+    assert status == (501 if leader.version is Version.OLD and mixed.release in BEFORE_DOUBTS else 404)
 
 
 @_forwards("order/dismiss_errant")

@@ -5,22 +5,24 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-import tempfile
 import urllib.request
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
+import pymysql
+from pymysql.constants import ER
 from support.servers.nodes import NodeProcess
-from support.servers.raw import NotServedError, fetch_files
+from support.servers.raw import file_command
 
 from kingbus_node.api.binlogs import PurgeResult
 from kingbus_node.api.cluster import Member, Status
 from kingbus_node.api.failover import Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.source import SourceDetails
+from kingbus_node.binlog.constants import EventFlag, EventType
+from kingbus_node.binlog.event import EventHeader, Rotate
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
-from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.typed_json import decode
 
@@ -53,6 +55,27 @@ def local_status(node: NodeProcess) -> dict[str, Any]:
     return call(node, "GET", "/v1/status?local=true")
 
 
+def server_health(leader: NodeProcess, address: str) -> dict[str, Any]:
+    """Return what the leader's status says about a managed server. It is empty while status does not list it."""
+    return next((server for server in local_status(leader)["servers"] if server["server"] == address), {})
+
+
+def wait_read_route(nodes: Sequence[NodeProcess], address: str, *, takes_reads: bool) -> None:
+    """Wait until all `nodes` tell a load balancer that a server takes reads, or that it does not."""
+
+    def answer(node: NodeProcess) -> str | None:
+        request = node._build_request(f"/route?servers={address}", "GET")
+        with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
+            return response.headers["Kingbus-Readers"]
+
+    def answers() -> set[str | None]:
+        return set(map(answer, nodes))
+
+    readers = address if takes_reads else "none"
+    what = f"reads to go to {readers}"
+    wait_until(lambda: answers() == {readers}, TIMEOUT, what, interval=0.1, found=lambda: str(answers()))
+
+
 def query(port: int, statement: str, user: str = REPLICATION_USER) -> list[Row]:
     """Run one statement on the server or node at `port`."""
     with closing(connect(port, user=user, password=REPLICATION_PASSWORD)) as connection, connection.cursor() as cursor:
@@ -71,18 +94,51 @@ def binlog_names(port: int) -> list[str]:
 
 
 def binlog_digests(port: int, names: Sequence[str] | None = None) -> dict[str, str]:
-    """Download binlogs (by default all) with mysqlbinlog and return the SHA-256 of each by name."""
+    """Download binlogs (by default all) and return the SHA-256 of each by name."""
 
     def download() -> dict[str, str] | None:
-        with tempfile.TemporaryDirectory() as work:
-            directory = Path(work) / "binlogs"
-            try:
-                fetch_files(ensure(MYSQL), port, directory, names or binlog_names(port))
-            except NotServedError:  # on a busy machine a node can lose quorum contact for a moment
-                return None
-            return {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in sorted(directory.iterdir())}
+        wanted = names or binlog_names(port)
+        files = _read_binlogs(port, wanted[0])
+        if files is None:
+            return None
+        return {name: hashlib.sha256(files[name]).hexdigest() for name in wanted}
 
     return wait_until(download, TIMEOUT, f"binlogs from port {port}", interval=0.2)
+
+
+def _read_binlogs(port: int, first: str) -> dict[str, bytearray] | None:
+    """Return the binlogs from `first` on, or None if the node has lost quorum contact, as it can on a busy machine.
+
+    The client calls itself Kingbus, to get the stored events from every release. After a change of source, mysqlbinlog
+    gets padding and a later time in the header (decision 0055), which releases before 0.5.0 do not send.
+    """
+    files: dict[str, bytearray] = defaultdict(lambda: bytearray(b"\xfebin"))
+    name = first
+    with pymysql.connect(
+        host="127.0.0.1",
+        port=port,
+        user=REPLICATION_USER,
+        password=REPLICATION_PASSWORD,
+        program_name="kingbus",
+        read_timeout=TIMEOUT,
+        ssl_disabled=True,
+    ) as connection:
+        connection.query("SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'")
+        command = file_command(first)
+        connection._execute_command(command[0], command[1:])
+        try:
+            while not (packet := connection._read_packet()).is_eof_packet():
+                event = packet.get_all_data()[1:]
+                header = EventHeader.parse(event)
+                if header.type == EventType.ROTATE and header.flags & EventFlag.ARTIFICIAL:
+                    name = Rotate.parse(event, checksum=True).name
+                else:
+                    files[name] += event
+        except pymysql.OperationalError as error:
+            if error.args[0] != ER.SERVER_SHUTDOWN:
+                raise
+            return None
+    return dict(files)
 
 
 def has_copied_log(node: NodeProcess, log_offset: int = 0) -> bool:

@@ -1,7 +1,7 @@
 """Record the files in `data/` of the latest release, with its code and real MySQL servers.
 
-The cluster's log has a promotion, a source switch and the sources' variables. The node that writes the encrypted
-archive switches to another source too.
+The cluster's log has a promotion, a source switch and the sources' variables. One candidate has been compared and
+takes reads, and another may lack rows. The node that writes the encrypted archive switches to another source too.
 
     PYTHONPATH=tests .venv/bin/python -m compatibility.record
 
@@ -25,6 +25,7 @@ from support.servers.fixtures import Pool
 from support.servers.long_runs import temporary_pool
 from support.servers.workload import Workload
 
+from compatibility.doubts import cause_doubt, compare
 from compatibility.observe import (
     MYSQL,
     TIMEOUT,
@@ -34,10 +35,12 @@ from compatibility.observe import (
     local_status,
     query,
     verify_log,
+    wait_read_route,
 )
 from compatibility.recording import (
     ARCHIVES,
     CANDIDATE_PORT,
+    DOUBTED_PORT,
     SOURCE_HOST,
     SOURCE_PORT,
     UTC,
@@ -45,6 +48,7 @@ from compatibility.recording import (
     archive_settings,
     data_file,
     recorded_nodes,
+    stored_metadata,
 )
 from compatibility.versions import LATEST, Version, VersionedNode, cluster_of
 from kingbus_node.binlog.constants import Flavor
@@ -55,6 +59,7 @@ from kingbus_node.demo.servers.replication import Upstream, executed_gtids, repl
 from kingbus_node.demo.waiting import wait_until
 
 _VARIABLES = ("auto_increment_offset", "lock_wait_timeout", "time_zone", "binlog_row_image", "autocommit")
+_METADATA = ("filtered_replicas", "comparisons", "read_route")
 
 
 def record(pool: Pool) -> Manifest:
@@ -62,15 +67,16 @@ def record(pool: Pool) -> Manifest:
     options = {**START_FENCED[Flavor.MYSQL], **UTC, "bind-address": f"127.0.0.1,{SOURCE_HOST}"}
     servers = [
         pool.server(MYSQL, {**options, "server-id": number, "auto-increment-offset": number}, port)
-        for number, port in ((1, SOURCE_PORT), (3, CANDIDATE_PORT))
+        for number, port in ((1, SOURCE_PORT), (3, CANDIDATE_PORT), (4, DOUBTED_PORT))
     ]
-    first, candidate = servers
+    first, candidate, doubted = servers
     first.sql(*accounts(first.binaries))
     for kind in ARCHIVES:
         (pool.directory / f"archive-{kind}").mkdir()
     nodes = recorded_nodes(first, pool.directory, Version.OLD, LATEST, servers)
     cluster = cluster_of(pool, first, nodes).start()
-    replicate(candidate, Upstream(nodes[0].port))
+    for replica in (candidate, doubted):
+        replicate(replica, Upstream(nodes[0].port))
 
     # A cluster has one archive, so a separate node writes the encrypted one.
     settings: dict[str, dict[str, object]] = {
@@ -123,6 +129,11 @@ def record(pool: Pool) -> Manifest:
         "the nodes to have the changed variable",
         interval=0.5,
     )
+    reader = f"{SOURCE_HOST}:{SOURCE_PORT}"
+    compare(cluster.wait_leader(), reader)
+    cause_doubt(cluster.wait_leader(), doubted)
+    wait_read_route(nodes, f"{SOURCE_HOST}:{DOUBTED_PORT}", takes_reads=False)
+    wait_read_route(nodes, reader, takes_reads=True)
     workload.small()
     settle()
 
@@ -147,7 +158,8 @@ def record(pool: Pool) -> Manifest:
     cluster.followers(leader)[0].kill()  # one directory needs crash recovery
     cluster.stop()
     objects = {kind: len(list(_files(pool.directory, f"archive-{kind}/**/*"))) for kind in ARCHIVES}
-    return replace(manifest, archive_objects=objects)
+    metadata = stored_metadata(leader.data)
+    return replace(manifest, archive_objects=objects, metadata={key: metadata[key] for key in _METADATA})
 
 
 def pack(directory: Path) -> None:

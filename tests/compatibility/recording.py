@@ -6,18 +6,23 @@ A tarball holds the data directories `node-N/data` and the archives `archive-pla
 from __future__ import annotations
 
 import json
+import shutil
 import tarfile
+import tempfile
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from support import tarballs
 from support.servers.nodes import Placement
 
-from compatibility.versions import FIRST, Version, VersionedNode
+from compatibility.versions import FIRST, WITH_DOUBTS, Version, VersionedNode
 from kingbus_node.demo.nodes.node_process import SourceServer
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import failover_settings
+from kingbus_node.store.log import Log
+from kingbus_node.store.metadata import Metadata
 
 ARCHIVES = ("plain", "encrypted")
 
@@ -25,6 +30,7 @@ ARCHIVES = ("plain", "encrypted")
 SOURCE_HOST = "127.78.0.100"
 SOURCE_PORT = 7532
 CANDIDATE_PORT = 7533
+DOUBTED_PORT = 7534
 _RAFT_PORT = 7531
 
 UTC = {"default-time-zone": "+00:00"}
@@ -56,6 +62,8 @@ class Manifest:
     """Some of the last source's global variables, which the log holds."""
     encrypted_binlogs: dict[str, str] = field(default_factory=dict)
     """`binlogs` of the node that wrote the encrypted archive, if they differ: it did not switch as often."""
+    metadata: dict[str, object] = field(default_factory=dict)
+    """The stored form of the doubts, the comparisons and the route for reads, by key."""
 
     @classmethod
     def load(cls, release: str) -> Manifest:
@@ -75,6 +83,14 @@ def extract(release: str, directory: Path) -> None:
         tarballs.unpack(archive, directory)
 
 
+def stored_metadata(data: Path) -> Metadata:
+    """Return the metadata in a stopped node's data directory. It opens a copy, because opening a log repairs it."""
+    with tempfile.TemporaryDirectory() as work:
+        copy = shutil.copytree(data / "log", Path(work) / "log")
+        with closing(Log.open(copy)) as log:
+            return log.tail_state.metadata
+
+
 def archive_settings(directory: Path, kind: str) -> dict[str, object]:
     """Return the `archive` section for one of `ARCHIVES` in `directory`, and write its key file."""
     settings: dict[str, object] = {"url": (directory / f"archive-{kind}").as_uri(), "interval": "1s"}
@@ -90,7 +106,7 @@ def recorded_nodes(
 ) -> list[VersionedNode]:
     """Return the three nodes of the recorded cluster, which writes the plain archive.
 
-    Except in the first release's recording, it manages the source and a candidate: `servers`, if they are running.
+    Except in the first release's recording, it manages the source and its candidates: `servers`, if they are running.
     """
     settings: dict[str, dict[str, object]] = {
         "storage": {"segment_bytes": "64KiB", "retention": {"max_age": None}},  # the data gets older every day
@@ -98,7 +114,8 @@ def recorded_nodes(
     }
     if release != FIRST:
         settings["source"] = failover_settings(directory, servers, (), "manual")
-        settings["source"]["failover"]["candidates"] = [f"{SOURCE_HOST}:{CANDIDATE_PORT}"]
+        ports = [SOURCE_PORT, CANDIDATE_PORT, DOUBTED_PORT] if release in WITH_DOUBTS else [CANDIDATE_PORT]
+        settings["source"]["failover"]["candidates"] = [f"{SOURCE_HOST}:{port}" for port in ports]
     nodes = [VersionedNode(source, directory / f"node-{number}", version, settings, release) for number in (1, 2, 3)]
     for number, node in enumerate(nodes, 1):
         node.place = Placement(address=f"127.78.0.{number}", source=SOURCE_HOST)

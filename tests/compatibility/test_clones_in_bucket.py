@@ -12,11 +12,11 @@ from support.servers.adding_replicas import Shop, address, contents, supervised
 from support.servers.archives import wait_gtids_archived
 from support.servers.fixtures import Pool
 
-from compatibility.versions import WITH_CLONES, Version, released_environment
+from compatibility.versions import WITH_CLONES, Version, earlier_ones_long, released_environment
 from kingbus_node.demo.dba import Dba
 
 
-@pytest.mark.parametrize("release", WITH_CLONES)
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_CLONES))
 @pytest.mark.parametrize("writer", [Version.OLD, pytest.param(Version.NEW, marks=pytest.mark.long)])
 def test_other_version_restores_a_clone_backup(pool: Pool, release: str, writer: Version) -> None:
     shop = Shop(pool, "mysql-8.4", options={"plugin-load-add": "mysql_clone.so"})

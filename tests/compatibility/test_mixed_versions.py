@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from http import HTTPStatus
@@ -12,9 +13,18 @@ from click.testing import CliRunner
 from support.servers.fixtures import Pool, _pool
 
 from compatibility.commands import SCENARIOS, switchover
+from compatibility.doubts import cause_doubt, compare, wait_not_promotable
 from compatibility.mixed_cluster import MixedCluster
-from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
-from compatibility.versions import EARLIER, RELEASES, WITH_CLONES, Version, VersionedNode, earlier_ones_long
+from compatibility.observe import TIMEOUT, has_copied_log, local_status, server_health, verify_log, wait_read_route
+from compatibility.versions import (
+    BEFORE_DOUBTS,
+    EARLIER,
+    RELEASES,
+    WITH_CLONES,
+    Version,
+    VersionedNode,
+    earlier_ones_long,
+)
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cli.app import main
@@ -99,6 +109,28 @@ def test_each_version_restores_the_route_that_the_other_withdrew(pool: Pool, rel
         wait_route(HTTPStatus.OK)
         mixed.wait_protected()
     mixed.check_replication()
+
+
+@pytest.mark.parametrize("version", Version, ids=lambda version: f"{version}-marks")
+def test_doubts_comparisons_and_read_route_pass_to_the_other_version(mixed: MixedCluster, version: Version) -> None:
+    if mixed.release in BEFORE_DOUBTS:
+        pytest.skip("the release has none of these records")
+    second, first = mixed.node(version.other), mixed.node(version)
+    replica = f"127.0.0.1:{mixed.replica.port}"
+    mixed.make_leader(first)
+    wait_read_route(mixed.nodes, replica, takes_reads=True)
+    cause_doubt(first, mixed.replica)
+
+    mixed.make_leader(second)
+    wait_not_promotable(second, replica, "it was set to ignore replication errors")
+    wait_read_route(mixed.nodes, replica, takes_reads=False)
+    started = int(time.time())
+    compare(first, replica)
+    wait_read_route(mixed.nodes, replica, takes_reads=True)
+
+    mixed.make_leader(first)
+    mixed.wait_protected()
+    assert server_health(first, replica)["compared_at"] >= started
 
 
 def test_source_variables_survive_an_old_leader(mixed: MixedCluster) -> None:

@@ -18,9 +18,11 @@ from kingbus_node.admin.openapi import document
 from kingbus_node.admin.server import AdminServer
 from kingbus_node.api.verification import Corruption, Report
 from kingbus_node.archive import format as archive_format
+from kingbus_node.cluster.filtered_replicas import Doubt
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.dbserver.semi_sync_dumps import _lock_names
 from kingbus_node.healing.abandoned_sessions import rewind_tag
+from kingbus_node.jobs.copies.inventory import Inventory
 from kingbus_node.jobs.recovery.backup.abandoned_clone import _DONOR_LOCK, _WATCHER_LOCK
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -55,6 +57,7 @@ def test_openapi_schemas_keep_their_names_and_fields():
     [
         (PurgeOutcome, "oldest purged held readers"),
         (Report, "segments entries transactions bytes gaps damages"),
+        (Inventory, "databases objects foreign"),
         (Corruption, "file offset entry problem"),
         (
             ReplicaReport,
@@ -62,14 +65,26 @@ def test_openapi_schemas_keep_their_names_and_fields():
                 "connection_id server_id uuid host port user version registered report_host report_port file position "
                 "index timestamp gtid_sent sent_bytes started sent_before semi_sync acks acked_file acked_position "
                 "once by_gtid last_seen error forgotten current_index tables saved_bytes saved_before needs_purged "
-                "old_password"
+                "old_password stale_login"
             ),
         ),
     ],
-    ids=["purge", "verify", "corruption", "replica"],
+    ids=["purge", "verify", "inventory", "corruption", "replica"],
 )
 def test_dataclasses_that_become_json_keep_their_fields(kind, fields):
     assert {field.name for field in dataclasses.fields(kind)} >= set(fields.split())
+
+
+def test_doubts_keep_their_stored_values():
+    assert set(Doubt) >= {
+        "(a replication filter)",
+        "(ignored errors)",
+        "(a replication error)",
+        "(a crash)",
+        "(the same server_id)",
+        "(an import)",
+        "(a difference)",
+    }
 
 
 def test_archive_object_keeps_its_stored_keys():

@@ -1,15 +1,15 @@
-"""Every public name of the latest release still exists. Other tests keep the reference pages equal to the code."""
+"""Every public name since release 0.3.0 still exists. Other tests keep the reference pages equal to the code."""
 
 from __future__ import annotations
 
 import re
+import tomllib
 
 import pytest
 import yaml
-from support.commands import run
 from support.paths import ROOT
 
-from compatibility.versions import LATEST, RELEASES
+from compatibility.versions import WITH_CLONES, released_file
 
 
 def matches(pattern):
@@ -37,19 +37,60 @@ def keys(value, prefix=""):
         yield from keys(inner, f"{prefix}{key}.")
 
 
+def first_column(header):
+    """Return a reader of the code in the first column of the tables that begin with `header`."""
+
+    def names(text):
+        for table in text.split("\n\n"):
+            if table.startswith(f"| {header} |"):
+                for row in table.splitlines()[2:]:
+                    yield from re.findall("`(.+?)`", row.split(" | ")[0])
+
+    return names
+
+
+def http_parameters(text):
+    """Yield each route's query parameters, body fields and response headers."""
+    for section in text.split("\n## "):
+        heading, _, body = section.partition("\n")
+        if heading.startswith("`"):
+            for name in re.findall(r"(?<=^\| `)\w+|Kingbus-[A-Z][\w-]+", body, re.MULTILINE):
+                yield f"{heading} {name}"
+
+
+def entry_points(text):
+    """Return each program with its function. An editable installation keeps calling that function."""
+    return tomllib.loads(text)["project"]["scripts"].items()
+
+
+def extras(text):
+    return tomllib.loads(text)["project"]["optional-dependencies"]
+
+
+# For each kind of name: its file, its reader, and a number of names below which the reader must be broken.
 NAMES = {
-    "docs/reference/cli.md": by_heading(r"(?<=[` ])--?\w[\w-]*"),
-    "docs/reference/configuration.md": by_heading(r"`([\w.]+)`"),
-    "docs/reference/http.md": matches(r"^\| `([A-Z]+ /\S*)`"),
-    "docs/reference/metrics.md": matches(r"`([a-z]+_[a-z_]+)[`{]"),
-    "docs/reference/alerts.md": matches(r"^## (Kingbus\w+)"),
-    "deploy/helm/kingbus/values.yaml": lambda text: keys(yaml.safe_load(text)),
-    "Makefile": matches(r"^([\w-]+):.*## "),
+    "cli": ("docs/reference/cli.md", by_heading(r"(?<=[` ])--?\w[\w-]*"), 20),
+    "configuration": ("docs/reference/configuration.md", by_heading(r"`([\w.]+)`"), 20),
+    "http-routes": ("docs/reference/http.md", matches(r"^\| `([A-Z]+ /\S*)`"), 20),
+    "http-parameters": ("docs/reference/http.md", http_parameters, 20),
+    "sql-statements": ("docs/reference/sql.md", first_column("examples"), 20),
+    "sql-functions": ("docs/reference/sql.md", matches(r"`([A-Z_]+)(?:\(\)`|` \(M)"), 20),
+    "sql-variables": ("docs/reference/sql.md", matches(r"`([a-z][a-z_0-9]+)`"), 20),
+    "metrics": ("docs/reference/metrics.md", matches(r"`([a-z]+_[a-z_]+)[`{]"), 20),
+    "alerts": ("docs/reference/alerts.md", matches(r"^## (Kingbus\w+)"), 20),
+    "crd": ("docs/reference/crd.md", by_heading(r"`(.+?)`"), 20),
+    "chart-values": ("deploy/helm/kingbus/values.yaml", lambda text: keys(yaml.safe_load(text)), 20),
+    "cluster-files": ("docs/reference/cluster.md", first_column("in `cluster/`"), 10),
+    "entry-points": ("pyproject.toml", entry_points, 4),
+    "extras": ("pyproject.toml", extras, 2),
+    "make-targets": ("Makefile", matches(r"^([\w-]+):.*## "), 20),
 }
 
 
-@pytest.mark.parametrize("file", NAMES)
-def test_released_names_remain(file):
-    released = set(NAMES[file](run("git", "-C", ROOT, "show", f"{RELEASES[LATEST]}:{file}").stdout))
-    assert len(released) > 20
-    assert released - set(NAMES[file]((ROOT / file).read_text())) == set()
+@pytest.mark.parametrize("kind", NAMES)
+@pytest.mark.parametrize("release", WITH_CLONES)
+def test_released_names_remain(release, kind):
+    file, read, fewest = NAMES[kind]
+    released = set(read(released_file(release, file)))
+    assert len(released) >= fewest
+    assert released - set(read((ROOT / file).read_text())) == set()

@@ -30,10 +30,13 @@ from compatibility.versions import (
     LATEST,
     WITH_BACKUPS,
     WITH_CLONES,
+    WITH_DOUBTS,
     WITH_UNDO,
     earlier_ones_long,
     released_environment,
+    some_long,
 )
+from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.dbserver.fingerprints.model import ObjectName
 from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, PROVISION_LOCK
 from kingbus_node.demo.servers.compare import table_sums
@@ -51,7 +54,7 @@ LOADED = f"{LOADING}\n^RESET (SLAVE|REPLICA)"
 SETTINGS = "SELECT @@max_allowed_packet, @@innodb_flush_log_at_trx_commit, @@sync_binlog, @@read_only, @@server_id"
 
 
-@pytest.fixture(scope="module", params=WITH_BACKUPS)
+@pytest.fixture(scope="module", params=some_long(WITH_BACKUPS, "40b5b9f"))
 def release(request):
     return request.param
 
@@ -175,6 +178,29 @@ def test_released_backup_is_restored_and_a_killed_restore_is_finished(site, rele
     assert refusal in run(*site.command(server), env=environment, check=False).stderr
 
 
+@pytest.mark.long(but=f"mariadb-{LATEST}")
+def test_spare_of_a_release_is_reused_unless_somebody_has_added_a_table(site, release, pool):
+    if release not in WITH_DOUBTS:
+        pytest.skip("the release does not record what it has loaded")
+    spare = pool.server(site.release, site.options)
+    access = "--config", site.config, "--defaults-file", site.login
+    environment = released_environment(release, site.environment)
+    run(*KINGBUS, "backup", "verify", "--into", address(spare), *access, env=environment)
+
+    # The database is in the backup, so only the release's record tells that this table is not.
+    spare.sql("SET sql_log_bin = 0", "CREATE TABLE shop.saved (id INT PRIMARY KEY)")
+    before = user_tables(spare)
+    with pytest.raises(OperationError, match=r"would delete: shop\.saved\. "):
+        site.restore(spare)
+    assert user_tables(spare) == before
+
+    spare.sql("SET sql_log_bin = 0", "DROP TABLE shop.saved")
+    site.restore(spare, spare=True)
+    restored = table_sums(spare)
+    del restored[f"{JOURNAL_SCHEMA}.journal"]  # a spare keeps it
+    assert restored == table_sums(site.source)
+
+
 @latest_in_ci
 @pytest.mark.parametrize("pattern", [pytest.param(LOADING, id="loading"), pytest.param(REPLICATING, id="replicating")])
 def test_killed_replicas_add_is_finished(site, release, pool, pattern):
@@ -254,7 +280,7 @@ def test_killed_rewind_and_rebuild_are_finished(pool, tmp_path, release, server_
         stage.close()
 
 
-@pytest.mark.parametrize("release", WITH_UNDO)
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_UNDO))
 @pytest.mark.parametrize("server_release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
 def test_killed_undo_is_finished_and_the_release_does_not_repeat_it(pool, release, server_release):
     site = UndoSite.start(pool, server_release).emptied()
@@ -272,7 +298,7 @@ def test_killed_undo_is_finished_and_the_release_does_not_repeat_it(pool, releas
     assert repeated["rows_undone_before"] == 5
 
 
-@pytest.mark.parametrize("release", WITH_CLONES)
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_CLONES))
 @pytest.mark.parametrize("server_release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
 def test_killed_undo_is_finished_from_the_spare_that_the_release_prepared(pool, release, server_release):
     site = SpareSite(pool, server_release)

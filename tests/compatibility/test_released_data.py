@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,16 +25,28 @@ from compatibility.observe import (
     query,
     verify_log,
 )
-from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
-from compatibility.versions import RELEASES, Version, cluster_of
+from compatibility.recording import (
+    ARCHIVES,
+    SOURCE_HOST,
+    SOURCE_PORT,
+    UTC,
+    Manifest,
+    archive_settings,
+    extract,
+    recorded_nodes,
+    stored_metadata,
+)
+from compatibility.versions import FIRST, LATEST, RELEASES, WITH_DOUBTS, Version, cluster_of
 from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verify import walk
+from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.store.metadata import Metadata
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +78,37 @@ def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool
             assert binlog_digests(node.port) == expected.binlogs
             assert verify_log(node)["transactions"] == expected.transactions
             assert not has_copied_log(node)
+    # The route for reads is rightly withdrawn, because no replica runs.
+    metadata = stored_metadata(cluster.nodes[0].data)
+    for key in expected.metadata.keys() - {"read_route"}:
+        assert metadata[key] == expected.metadata[key]
 
 
-@pytest.mark.parametrize("kind", ARCHIVES)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", WITH_DOUBTS)
+def test_released_log_keeps_its_doubts_comparisons_and_read_route(tmp_path: Path, release: str) -> None:
+    expected = Manifest.load(release)
+    extract(release, tmp_path)
+    ((doubted, _),) = expected.metadata["filtered_replicas"]
+    for name in expected.incarnations:
+        metadata = stored_metadata(tmp_path / name / "data")
+        assert find_doubt(metadata, f"uuid:{doubted}") is Doubt.IGNORED_ERRORS
+        assert list(metadata.comparisons) == list(metadata.read_route.servers) == [f"{SOURCE_HOST}:{SOURCE_PORT}"]
+        rewritten = (
+            Metadata.filtered_replicas.to(metadata.filtered_replicas)
+            | Metadata.comparisons.to(metadata.comparisons)
+            | Metadata.read_route.to(metadata.read_route)
+        )
+        assert rewritten == expected.metadata
+
+
+def archives() -> Iterator[object]:
+    """Yield each release and kind of archive. CI restores an encrypted one only of the first and the latest release."""
+    for release, kind in itertools.product(RELEASES, ARCHIVES):
+        is_long = kind == "encrypted" and release not in (FIRST, LATEST)
+        yield pytest.param(release, kind, marks=pytest.mark.long if is_long else ())
+
+
+@pytest.mark.parametrize(("release", "kind"), list(archives()))
 def test_released_archive_lists_verifies_and_restores(pool: Pool, release: str, kind: str) -> None:
     expected = Manifest.load(release)
     extract(release, pool.directory)

@@ -6,13 +6,22 @@ import re
 from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.installed import contents, machine, starts
 from support.servers.reader import Reader
 from support.servers.shell import Shell
 
-from compatibility.versions import BEFORE_CLONES, BEFORE_UNDO, WITH_BACKUPS, WITH_UNDO, released_code
+from compatibility.versions import (
+    BEFORE_CLONES,
+    BEFORE_UNDO,
+    LATEST,
+    WITH_BACKUPS,
+    WITH_UNDO,
+    earlier_ones_long,
+    released_code,
+)
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import connect
 
@@ -38,8 +47,31 @@ def install(shell: Shell, release: str) -> tuple[Reader, str, Path, Path]:
     return reader, host, cluster, etc
 
 
+def test_setup_writes_every_file_that_the_latest_release_wrote(pool: Pool, tmp_path: Path) -> None:
+    def written(name: str, code: Path) -> set[str]:
+        source = pool.server(SOURCE[Flavor.MARIADB])
+        candidate = pool.server(SOURCE[Flavor.MARIADB])
+        (tmp_path / name).mkdir()
+        shell = Shell(tmp_path / name, source)
+        try:
+            Reader(shell, db1=source, db2=candidate).type(
+                f"export PYTHONPATH={code}\n"
+                "kingbus source prepare db1:3306 --candidate db2:3306 || [ $? = 3 ]\n"
+                "kingbus setup node-1.example node-2.example node-3.example"
+            )
+        finally:
+            shell.end()
+        cluster = shell.directory / "cluster"
+        names = (str(path.relative_to(cluster)) for path in cluster.rglob("*"))
+        return {re.sub(r"-\d+\.sql$", "-PORT.sql", name.replace(shell.network, "node-")) for name in names}
+
+    released = written("old", released_code(LATEST))
+    assert released >= {"haproxy.cfg", "node-1/kingbus.yaml"}
+    assert released - written("new", ROOT / "node") == set()
+
+
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", WITH_UNDO)
+@pytest.mark.parametrize("release", earlier_ones_long(WITH_UNDO))
 def test_shared_directory_of_a_release_is_applied_by_both_versions(shell: Shell, release: str) -> None:
     reader, host, cluster, etc = install(shell, release)
     shared, files = cluster / "kingbus.yaml", set(cluster.rglob("*"))

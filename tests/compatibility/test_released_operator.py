@@ -1,17 +1,19 @@
-"""The operator takes over the clusters of the latest release without refusing a manifest or restarting a pod."""
+"""The operator takes over the clusters of a release without refusing a manifest or restarting a pod."""
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import sys
 
+import pytest
 import yaml
 from support.commands import run
 from support.paths import ROOT
 from unit.operator.test_v1alpha1_compatibility import narrowed, spec
 
-from compatibility.versions import LATEST, RELEASES
+from compatibility.versions import RELEASES, WITH_CLONES, WITH_DOUBTS, released_file
 from kingbus_operator.api.crd import definition
 
 SPEC = {
@@ -29,6 +31,7 @@ SPEC = {
         "tls": {"secretRef": {"name": "store"}},
     },
 }
+READS = {"readReplicas": [{"host": "db3"}], "maxReadLag": "5s", "readFromSource": False}
 _RENDER = """
 import json, sys
 from kingbus_operator import __file__ as origin
@@ -44,20 +47,26 @@ print(json.dumps([origin, template, *files]))
 """
 
 
-def test_crd_accepts_all_that_the_released_one_did():
-    released = run("git", "-C", ROOT, "show", f"{RELEASES[LATEST]}:crds/binlogclusters.yaml").stdout
+@pytest.mark.parametrize("release", WITH_CLONES)
+def test_crd_accepts_all_that_the_released_one_did(release):
+    released = released_file(release, "crds/binlogclusters.yaml")
     assert list(narrowed(spec(yaml.load(released, yaml.CSafeLoader)), spec(definition()))) == []
 
 
-def test_pods_and_their_files_stay_as_the_release_wrote_them(tmp_path):
+@pytest.mark.parametrize("release", WITH_CLONES)
+def test_pods_and_their_files_stay_as_the_release_wrote_them(tmp_path, release):
+    manifest = copy.deepcopy(SPEC)
+    if release in WITH_DOUBTS:
+        manifest["source"]["failover"] |= READS
+
     def render(root):
         environment = {**os.environ, "PYTHONPATH": str(root)}
         origin, *rendered = json.loads(
-            run(sys.executable, "-c", _RENDER, stdin=json.dumps(SPEC), env=environment).stdout
+            run(sys.executable, "-c", _RENDER, stdin=json.dumps(manifest), env=environment).stdout
         )
         assert origin.startswith(str(root))
         return rendered
 
-    exported = run("git", "-C", ROOT, "archive", f"{RELEASES[LATEST]}:operator", text=False).stdout
+    exported = run("git", "-C", ROOT, "archive", f"{RELEASES[release]}:operator", text=False).stdout
     run("tar", "-x", "-C", tmp_path, stdin=exported, text=False)
     assert render(ROOT / "operator") == render(tmp_path)

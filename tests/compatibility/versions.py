@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from support import tarballs
+from support.commands import run
 from support.forking.client import allow_release
 from support.paths import ROOT
 from support.servers.fixtures import Pool
@@ -31,6 +32,7 @@ RELEASES = {
     "ba3d801": "ba3d8019bbbe5f05dab712f77da91025ee6a73dd",
     "40b5b9f": "40b5b9fd89bce625d84e4d1caeaac2746898325a",
     "e207f4d": "e207f4dbadc917accea0099b62af1f10a2ae6cb9",
+    "f5ff871a": "f5ff871aa650b0e681df6894954a6e111280554f",
 }
 """The commit of each release, oldest first."""
 *EARLIER, LATEST = RELEASES
@@ -44,6 +46,9 @@ WITH_UNDO = tuple(release for release in RELEASES if release not in BEFORE_UNDO)
 BEFORE_CLONES = (*BEFORE_UNDO, "40b5b9f")
 """The releases that also lack the route in the log, resumed loads, spares, and the expiry of archived binlogs."""
 WITH_CLONES = tuple(release for release in RELEASES if release not in BEFORE_CLONES)
+BEFORE_DOUBTS = (*BEFORE_CLONES, "e207f4d")
+"""The releases that also lack the route for reads, and the records of comparisons and of what a load may delete."""
+WITH_DOUBTS = tuple(release for release in RELEASES if release not in BEFORE_DOUBTS)
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
 # A child process does not report its version number. This is the only change to the released code: a process that
@@ -64,7 +69,17 @@ class Version(StrEnum):
 
 def earlier_ones_long(releases: Iterable[str]) -> list[object]:
     """Return `releases` as test parameters, of which CI runs only `LATEST`."""
-    return [pytest.param(name, marks=pytest.mark.long) if name in EARLIER else name for name in releases]
+    return some_long(releases, *EARLIER)
+
+
+def some_long(releases: Iterable[str], *long: str) -> list[object]:
+    """Return `releases` as test parameters, of which CI leaves out those in `long`."""
+    return [pytest.param(name, marks=pytest.mark.long) if name in long else name for name in releases]
+
+
+def released_file(release: str, path: str) -> str:
+    """Return the text of a file of the repository, as one of `RELEASES` had it."""
+    return run("git", "-C", ROOT, "show", f"{RELEASES[release]}:{path}").stdout
 
 
 def released_code(release: str) -> Path:
