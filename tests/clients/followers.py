@@ -19,6 +19,7 @@ from clients import programs
 from clients.cdc_tools import Canal, FlinkCdc, Tool
 from clients.recipes import USER
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
 
 class By(StrEnum):
@@ -133,10 +134,14 @@ class MysqlbinlogFollower(Follower):
     def arguments(self, recipes):
         is_mysql = self._source.flavor is Flavor.MYSQL
         id_option = "--connection-server-id" if is_mysql else "--stop-never-slave-server-id"
-        login = ["--host=127.0.0.1", f"--port={recipes.port}", f"--user={USER}", f"--password={recipes.password}"]
+        address = ["--host=127.0.0.1", f"--port={recipes.port}"]
+        # A user with pass-through would lose its session if the source went down before the dump has begun.
+        login = [f"--user={REPLICATION_USER}", f"--password={REPLICATION_PASSWORD}"]
+        if is_mysql:
+            login.append("--get-server-public-key")
         output = ["--verbose", "--base64-output=decode-rows", "--database=shop"]
         stream = ["--stop-never", f"{id_option}={self._server_id}"]
-        return [*login, *output, *stream, *self._start_options(), self._start.file]
+        return [*address, *login, *output, *stream, *self._start_options(), self._start.file]
 
     def _start_options(self):
         start = self._start
