@@ -50,6 +50,7 @@ func (c *checkpoint) follow(config replication.BinlogSyncerConfig) error {
 	}
 	file := c.position.Name
 	var uncommitted []map[string]any
+	var mariadbGTID mysql.GTIDSet
 	for {
 		event, err := streamer.GetEvent(context.Background())
 		if err != nil {
@@ -58,6 +59,8 @@ func (c *checkpoint) follow(config replication.BinlogSyncerConfig) error {
 		switch body := event.Event.(type) {
 		case *replication.RotateEvent:
 			file = string(body.NextLogName)
+		case *replication.MariadbGTIDEvent:
+			mariadbGTID = must(body.GTIDNext())
 		case *replication.RowsEvent:
 			if string(body.Table.Schema) != "shop" {
 				continue
@@ -72,6 +75,10 @@ func (c *checkpoint) follow(config replication.BinlogSyncerConfig) error {
 			}
 			uncommitted = nil
 			c.gtids = body.GSet
+			if c.gtids != nil && mariadbGTID != nil {
+				// The library's set has a GTID for each server of a domain, which MariaDB refuses with error 1943.
+				c.gtids = mariadbGTID
+			}
 			c.position = mysql.Position{Name: file, Pos: event.Header.LogPos}
 		}
 	}
