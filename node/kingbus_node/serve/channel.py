@@ -13,6 +13,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 from kingbus_node.serve.nowait_send import send_holding_gil
@@ -23,6 +24,7 @@ from kingbus_node.wire.packet import PacketAssembler, frame
 _IOV_MAX: Final = 1024
 _CHUNK: Final = 64 * 1024
 _TLS_RECORD: Final = 16 * 1024
+_MAX_POLL_MS: Final = 2**31 - 1
 _KEEPALIVE_IDLE: Final = 60  # seconds
 _KEEPALIVE_INTERVAL: Final = 10
 _KEEPALIVE_PROBES: Final = 6
@@ -229,28 +231,46 @@ class ClientChannel:
 
     def _send_tls_view(self, buffer: Buffer) -> None:
         view = memoryview(buffer).cast("B")
-        at = 0
-        while at < len(view):
-            sent = self._retry_send(self._socket.send, view[at : at + _CHUNK])  # one record
-            if len(view) - at - sent >= _CHUNK:
-                sent += self._fill_tls(view[at + sent :])
+        if len(view) > _TLS_RECORD:
+            self._send_tls_records(view)
+            return
+        while view:
+            sent = self._retry_send(self._socket.send, view)
             self.sent_bytes += sent
-            at += sent
+            view = view[sent:]
 
-    def _fill_tls(self, view: memoryview) -> int:
-        """Send as many records as the socket takes now, and return their bytes. The next send reports any error.
+    def _send_tls_records(self, view: memoryview) -> None:
+        """Send many TLS records, with one turn at the GIL for all that the socket takes at once.
 
-        With a timeout, each record would cost a poll(2) and one more turn at the GIL. Without the cork, each would be
-        sent, and wake the client, by itself.
+        The socket's own timeout would limit the whole call, and not the time without progress. Without the cork, each
+        record would be sent, and wake the client, by itself.
         """
         timeout = self._socket.gettimeout()
         self._socket.settimeout(0)
         self._cork(True)
         try:
-            return self._send_tls_nowait(view)
+            while view:
+                try:
+                    sent = self._socket.send(view)
+                except ssl.SSLWantWriteError:  # OpenSSL remembers how far it got, and needs the same bytes again
+                    self._retry_send(partial(self._wait_for, select.POLLOUT), timeout)
+                except ssl.SSLWantReadError:
+                    self._retry_send(partial(self._wait_for, select.POLLIN), timeout)
+                else:
+                    self.sent_bytes += sent
+                    view = view[sent:]
         finally:
-            self._cork(False)
             self._socket.settimeout(timeout)
+            self._cork(False)
+
+    def _wait_for(self, event: int, timeout: float | None) -> int:
+        """Wait for a poll(2) event on the socket, and return the events that occurred. Raises TimeoutError."""
+        poll = select.poll()
+        poll.register(self._socket, event)
+        ready = poll.poll(None if timeout is None else min(timeout * 1000, _MAX_POLL_MS))
+        if not ready:
+            raise TimeoutError
+        return ready[0][1]
 
     def _cork(self, on: bool) -> None:
         if self._socket.family != socket.AF_UNIX:

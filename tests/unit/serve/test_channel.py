@@ -206,7 +206,8 @@ def client_context() -> ssl.SSLContext:
 
 def test_send_and_receive_over_tls(context: ssl.SSLContext) -> None:
     with connected() as (channel, peer):
-        big = bytes(range(256)) * 20_000
+        channel._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)  # so that the send has to resume
+        big = os.urandom(5_000_000)
         seen: list[bytes] = []
 
         def client() -> None:
@@ -225,6 +226,7 @@ def test_send_and_receive_over_tls(context: ssl.SSLContext) -> None:
         assert received(channel) == b"more"
         thread.join(10)
         assert seen == [b"abcdef" + big + b"x" * 300]
+        assert channel.sent_bytes == len(seen[0])
 
 
 @pytest.mark.parametrize("peer_leaves", [False, True])
