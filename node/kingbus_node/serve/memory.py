@@ -8,6 +8,7 @@ the error is "Too many connections", after which replicas retry.
 
 from __future__ import annotations
 
+import ctypes
 import threading
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
@@ -16,6 +17,23 @@ from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, fatal_error
 
 _PARSE_LOCK: Final = threading.Lock()
+_MALLOC_OPTIONS: Final = {
+    -8: 1,  # M_ARENA_MAX
+    -3: 8 << 20,  # M_MMAP_THRESHOLD: above the size of a dump's largest block
+    -1: 16 << 20,  # M_TRIM_THRESHOLD
+}
+
+
+def share_one_heap() -> None:
+    """Make all threads allocate from one heap, and reuse its buffers. Call it before the first thread starts.
+
+    By default, glibc has up to eight heaps for each core. Memory that is freed in one is of no use to the others, and
+    costs page faults when it is needed again. A C library without ``mallopt`` is left as it is.
+    """
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None:
+        for option, value in _MALLOC_OPTIONS.items():
+            mallopt(option, value)
 
 
 def parse_lock(size: int) -> AbstractContextManager[object]:

@@ -34,6 +34,7 @@ from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
+from kingbus_node.serve.memory import share_one_heap
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import ClientSession, Timeouts, WorkerContext
 from kingbus_node.serve.settings import ServedRetention, ServeOptions, WorkerSettings
@@ -535,4 +536,5 @@ class _NodeServices:
 
 if __name__ == "__main__":
     threading.stack_size(_STACK_BYTES)
+    share_one_heap()
     run_child(Worker)

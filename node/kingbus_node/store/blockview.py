@@ -25,7 +25,7 @@ _SERVER_AT = EVENT_AT + 5
 _SIZE_AT = EVENT_AT + 9
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class BlockView:
     """The events that begin in a block, one per row. Bytes before the first belong to an earlier block's event."""
 
@@ -33,17 +33,27 @@ class BlockView:
     data: npt.NDArray[np.uint8]  # the block's bytes
     packets: Ints  # the offsets of all packets
     starts: Ints  # the offsets of the packets that begin an event
-    types: npt.NDArray[np.uint8]  # the types of those events
+    _types: npt.NDArray[np.uint8] | None = None
 
     @classmethod
     def of(cls, block: Block) -> BlockView:
         data = np.frombuffer(block.data, np.uint8)
         packets = block.packets
         starts = packets[~block.continuation] if block.continuation.any() else packets
-        return cls(block, data, packets, starts, data[_TYPE_AT:][starts])
+        return cls(block, data, packets, starts)
 
     def __len__(self) -> int:
         return len(self.starts)
+
+    @property
+    def types(self) -> npt.NDArray[np.uint8]:
+        """The events' types. They are read at first use, because a dump without a filter does not need them."""
+        return self._read_types()
+
+    def _read_types(self) -> npt.NDArray[np.uint8]:
+        if self._types is None:
+            self._types = self.data[_TYPE_AT:].take(self.starts)
+        return self._types
 
     @property
     def ends_in_transaction(self) -> bool:
@@ -104,6 +114,7 @@ class BlockView:
 
     def overwrite(self, row: int, event: bytes) -> None:
         """Replace event `row`, for which `is_whole` holds, with one of the same size. `types` is not updated."""
+        self._read_types()
         start = int(self.starts[row]) + EVENT_AT
         self.block.data[start : start + len(event)] = event
 

@@ -10,10 +10,13 @@ Cursors that are close to each other can share the result (`shared_runs`).
 
 from __future__ import annotations
 
+import math
 import os
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeAlias
+from itertools import pairwise
+from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 import numpy as np
@@ -34,22 +37,45 @@ from kingbus_node.util.crc import crc32
 
 Offsets: TypeAlias = npt.NDArray[np.int64]
 
-_RECORD_BATCH = 4096
+_MIN_RECORDS = 256  # to prefetch at once
+_MAX_RECORDS = 4096
+_TINY_ENTRY = 256  # bytes; about the size of the smallest transaction
 _IOVECS = 1024
 _MAX_IDLE_BUFFER = 65536  # largest buffer that an idle cursor keeps, in bytes
+_MAX_RECYCLED_BUFFER = 2 << 20  # a larger one would waste memory in a cursor that reads ordinary blocks
+_FAR_BEHIND = 1024  # entries
 _SMALL = 4096  # average entry size below which copying is cheaper than a scattered read
-_PIECE = 256  # most bytes that `_copy_parts` copies as one array element
-_COPY_STEP = 120 << 10  # bytes; below the size from which malloc maps new pages
+_CHUNK = 512 << 10  # bytes; small enough for a core's L2 cache
 _Read: TypeAlias = tuple[memoryview, npt.NDArray[np.uint32]]  # payloads, and packet tables
 _HEADER_START = np.dtype([("magic", "<u4"), ("crc", "<u4"), ("body_crc", "<u4"), ("kind", "V4"), ("index", "<u8")])
 _BRIDGE = np.frombuffer(bytes(4) + bridge(HEADER_SIZE - 4), f"V{HEADER_SIZE}")  # see `_check_bodies`
 _Buffer: TypeAlias = npt.NDArray[np.uint8]
 
-_FREE_SCRATCH: WeakValueDictionary[int, _Buffer] = WeakValueDictionary()
-"""The scratch buffers that no read is using, by id. Each lives as long as a cursor that has used it keeps its buffers.
 
-Cursors that take turns thus use the same one, which stays in the CPU's cache.
-"""
+class _BufferPool:
+    """Buffers that no cursor is using. Thread-safe.
+
+    Cursors that take turns get the same few, which stay in the CPU's cache and cost no page faults. The references are
+    weak: a buffer lives only as long as a cursor that has used it keeps a reference.
+    """
+
+    def __init__(self) -> None:
+        self._free: WeakValueDictionary[int, _Buffer] = WeakValueDictionary()
+
+    def take(self, size: int) -> _Buffer:
+        """Remove and return the most recently used buffer. If there is none or it is under `size` bytes, allocate."""
+        with suppress(KeyError):
+            _, free = self._free.popitem()
+            if len(free) >= size:
+                return free
+        return _allocate(size)
+
+    def put(self, buffer: _Buffer) -> None:
+        self._free[id(buffer)] = buffer
+
+
+_SCRATCH_BUFFERS = _BufferPool()  # for entries as they are stored
+_BLOCK_BUFFERS = _BufferPool()
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +135,27 @@ class _RunLayout:
         self.tables = _bounds(self.table_sizes)
         self.stored = _bounds(self.payload_sizes + self.table_sizes + run["meta_len"] + HEADER_SIZE)  # whole entries
 
+    def chunk_cuts(self) -> Offsets:
+        """Return the rows at which chunks of about `_CHUNK` stored bytes begin, followed by n."""
+        count = len(self.payload_sizes)
+        chunks = math.ceil(int(self.stored[-1]) / _CHUNK)
+        return np.array([*range(0, count, math.ceil(count / chunks)), count], np.int64)
+
+
+class _Pieces(NamedTuple):
+    """Byte ranges of one width, to be copied from the offsets `origins` in `source` to the offsets `to` in `target`."""
+
+    source: npt.NDArray[np.void]  # from `_rows`, like `target`
+    origins: Offsets
+    target: npt.NDArray[np.void]
+    to: Offsets
+    cuts: list[int]  # chunk k has the pieces from cuts[k] up to cuts[k + 1]
+
+    def copy(self, chunk: int) -> None:
+        """Copy the pieces of the chunk that is now in `source`."""
+        pieces = slice(self.cuts[chunk], self.cuts[chunk + 1])
+        self.target[self.to[pieces]] = self.source[self.origins[pieces]]
+
 
 class _Prefetched:
     """Prefetched index records, with the possible block boundaries computed once."""
@@ -116,12 +163,23 @@ class _Prefetched:
     def __init__(self, records: Records) -> None:
         self.records = records
         uncancelled = records["flags"] & Flag.CANCELLED == 0
-        events = (records["kind"] == Kind.DATA) & uncancelled & (records["payload_len"] > 0)
+        events = (records["kind"] == Kind.DATA.value) & uncancelled & (records["payload_len"] > 0)
         self._events = np.flatnonzero(events)
         stops = ~events | (records["flags"] & Flag.FILE_START != 0)
         stops[1:] |= records["start_pos"][1:] != records["end_pos"][:-1]  # the source skipped bytes here
         self._stops = np.flatnonzero(stops)
         self._ends = np.cumsum(records["payload_len"], dtype=np.int64)
+
+    @property
+    def average_bytes(self) -> int:
+        """The average size of the entries' payloads."""
+        return int(self._ends[-1]) // len(self.records)
+
+    def is_nearly_used(self, at: int, max_bytes: int) -> bool:
+        """Return whether most records are before `at`, and the rest would not fill a block. Short blocks are slow."""
+        if 2 * at <= len(self.records):
+            return False
+        return int(self._ends[-1] - self._ends[at - 1]) < max_bytes
 
     def count_to_skip(self, at: int) -> int:
         """Return the number of consecutive records from `at` that hold no events."""
@@ -160,10 +218,12 @@ class Cursor:
         self._generation = watermark.generation
         self._prefetched: _Prefetched | None = None  # records before self._at are consumed
         self._at = 0
+        self._entry_bytes = _TINY_ENTRY  # the expected size of the next entries' payloads
         self._large: _LargeEntry | None = None
         self._buffer = np.empty(0, np.uint8)
         self._side = np.empty(0, np.uint8)
-        self._scratch: _Buffer | None = None  # only keeps it in `_FREE_SCRATCH`
+        self._scratch: _Buffer | None = None  # only keeps it in `_SCRATCH_BUFFERS`
+        self._recycled: _Buffer | None = None  # only keeps it in `_BLOCK_BUFFERS`
         self._closed = False
 
     def close(self) -> None:
@@ -173,12 +233,31 @@ class Cursor:
     def seek(self, index: int) -> None:
         """Move to the start of entry `index` and release the segment and the buffers until the next `read`."""
         self.next_index, self._skip = index, 0
-        self._segment = self._prefetched = self._large = self._scratch = None
+        self._segment = self._prefetched = self._large = self._scratch = self._recycled = None
         self._buffer = self._side = np.empty(0, np.uint8)
+        if self.shared is not None:
+            self.shared.leave(self)
+
+    @property
+    def is_far_behind(self) -> bool:
+        """Whether so many entries are left to read that they fill a large block, however small they are."""
+        return self._watermark.visible_index - self.next_index >= _FAR_BEHIND
+
+    @property
+    def is_next_shared(self) -> bool:
+        """Whether the next `read` will probably only copy a run that another cursor has verified."""
+        return self.shared is not None and self.shared.has(self.next_index)
+
+    def recycle_block(self) -> None:
+        """Let any cursor of this process reuse the last block's buffer. The block's `data` must not be used again."""
+        if _MAX_IDLE_BUFFER < len(self._buffer) <= _MAX_RECYCLED_BUFFER:
+            self._recycled = self._buffer
+            self._buffer = np.empty(0, np.uint8)
+            _BLOCK_BUFFERS.put(self._recycled)
 
     def release_buffers(self) -> None:
         """Release large buffers until the next `read`. This invalidates the last block."""
-        self._scratch = None
+        self._scratch = self._recycled = None
         if len(self._buffer) > _MAX_IDLE_BUFFER:
             self._buffer = np.empty(0, np.uint8)
         if len(self._side) > _MAX_IDLE_BUFFER:
@@ -217,7 +296,7 @@ class Cursor:
             return None
         self._reserve(len(run.data), 0)
         data = self._buffer.data[: len(run.data)]
-        data[:] = run.data
+        np.copyto(self._buffer[: len(data)], np.frombuffer(run.data, np.uint8))  # releases the GIL
         self._prefetched = None
         return self._pass(run._replace(data=data))
 
@@ -230,8 +309,8 @@ class Cursor:
         """Return the records of the next block (at least one), or None at the end of the visible log."""
         while True:
             ahead = self._prefetched
-            if ahead is None or self._at == len(ahead.records):
-                ahead = self._read_ahead()
+            if ahead is None or ahead.is_nearly_used(self._at, max_bytes):
+                ahead = self._read_ahead(max_bytes)
                 if ahead is None:
                     return None
             skipped = ahead.count_to_skip(self._at)
@@ -243,24 +322,29 @@ class Cursor:
         self._at += count
         self.next_index += count
         self._skip = 0
+        if self.shared is not None:
+            self.shared.move(self, self.next_index)
 
-    def _read_ahead(self) -> _Prefetched | None:
-        """Prefetch index records, moving to the next segment at the end of this one."""
+    def _read_ahead(self, max_bytes: int) -> _Prefetched | None:
+        """Prefetch the index records for about `max_bytes`, moving to the next segment at the end of this one."""
+        self._prefetched = None
         limit = self._watermark.visible_index
         if self.next_index > limit:
             return None
         if self._generation != self._watermark.generation:  # log replaced: the open segment's tail may be uncommitted
             self._segments.reload_if_replaced()
             self._segment, self._generation = None, self._watermark.generation
+        count = min(max(max_bytes // self._entry_bytes, _MIN_RECORDS), _MAX_RECORDS)
         segment = self._segment
-        records = None if segment is None else self._segments.records(segment, self.next_index, _RECORD_BATCH, limit)
+        records = None if segment is None else self._segments.records(segment, self.next_index, count, limit)
         if segment is None or records is None or not len(records):
             # No segment is open yet, or entry _next begins the following segment.
             segment = self._segment = self._open(self.next_index)
-            records = self._segments.records(segment, self.next_index, _RECORD_BATCH, limit)
+            records = self._segments.records(segment, self.next_index, count, limit)
         if not len(records):
             raise CorruptLogError(segment.log.path, segment.log.size(), f"entry {self.next_index} is missing")
         self._prefetched, self._at = _Prefetched(records), 0
+        self._entry_bytes = max(self._prefetched.average_bytes, _TINY_ENTRY)
         return self._prefetched
 
     def _open(self, index: int) -> Segment:
@@ -278,9 +362,10 @@ class Cursor:
         packets = layout.payloads[:-1].repeat(layout.packet_counts)
         packets += table & OFFSET_MASK
         verified = VerifiedRun(data, run, layout.payloads, packets, table >= CONTINUATION)
+        block = self._pass(verified)
         if small and self.shared is not None:  # reading larger entries again costs little more than a copy
             self.shared.add((self._generation, segment.first_index), verified)
-        return self._pass(verified)
+        return block
 
     def _read_in_place(self, segment: Segment, run: Records, layout: _RunLayout) -> _Read:
         """Read every part into place with one ``preadv``. This avoids a copy, but costs 0.5 µs per part."""
@@ -300,19 +385,34 @@ class Cursor:
         return data[: ends[-1]], self._side.view("<u4")[where + np.arange(len(where))]
 
     def _read_and_copy(self, segment: Segment, run: Records, layout: _RunLayout) -> _Read:
-        """Read a run into a scratch buffer, then copy its parts out. For small entries, it beats `_read_in_place`."""
-        at, payloads, tables = layout.stored, layout.payloads, layout.tables
-        total, size, table_size = int(at[-1]), int(payloads[-1]), int(tables[-1])
-        self._reserve(size, table_size)
-        data, table = self._buffer.data[:size], self._side.data[:table_size]
-        scratch = self._scratch = _take_scratch(total)
-        raw = scratch.data[:total]
-        _read_into(segment, [raw], int(run[0]["offset"]), total)
-        _check_bodies(segment, run, raw, at, _body_crcs(segment, run, raw, at[:-1]))
-        payload_starts = at[1:] - layout.payload_sizes
-        _copy_parts(raw, payload_starts - layout.table_sizes, table, tables)
-        _copy_parts(raw, payload_starts, data, payloads)
-        _FREE_SCRATCH[id(scratch)] = scratch
+        """Read a run through a scratch buffer, and copy its parts out. For small entries, it beats `_read_in_place`.
+
+        The run is divided into chunks of whole entries, each of which stays in the CPU's cache until it is copied.
+        """
+        stored = layout.stored
+        self._reserve(int(layout.payloads[-1]), int(layout.tables[-1]))
+        data = self._buffer.data[: layout.payloads[-1]]
+        table = self._side.data[: layout.tables[-1]]
+        cuts = layout.chunk_cuts()
+        chunk_starts = stored[cuts[:-1]]
+        scratch = self._scratch = _SCRATCH_BUFFERS.take(int((stored[cuts[1:]] - chunk_starts).max()))
+        payload_starts = stored[1:] - layout.payload_sizes
+        payload_starts -= chunk_starts.repeat(cuts[1:] - cuts[:-1])
+        copies = [
+            *_plan_copy(scratch.data, payload_starts - layout.table_sizes, table, layout.tables, cuts),
+            *_plan_copy(scratch.data, payload_starts, data, layout.payloads, cuts),
+        ]
+        offset = int(run[0]["offset"])
+        for chunk, (first, stop) in enumerate(pairwise(cuts.tolist())):
+            records = run[first:stop]
+            at = stored[first : stop + 1] - stored[first]
+            raw = scratch.data[: at[-1]]
+            _read_into(segment, [raw], offset, len(raw))
+            _check_bodies(segment, records, raw, at, _body_crcs(segment, records, raw, at[:-1]))
+            for pieces in copies:
+                pieces.copy(chunk)
+            offset += len(raw)
+        _SCRATCH_BUFFERS.put(scratch)
         return data, np.frombuffer(table, "<u4")
 
     def _begin_pieces(self, record: Records) -> _LargeEntry:
@@ -374,7 +474,8 @@ class Cursor:
 
     def _reserve(self, data: int, side: int) -> None:
         if len(self._buffer) < data:
-            self._buffer = _allocate(data)
+            self._buffer = _BLOCK_BUFFERS.take(data) if data > _MAX_IDLE_BUFFER else _allocate(data)
+            self._recycled = None
         if len(self._side) < side:
             self._side = _allocate(side)
 
@@ -391,35 +492,34 @@ def _allocate(size: int) -> _Buffer:
     return np.empty(-(-size // step) * step, np.uint8)
 
 
-def _take_scratch(size: int) -> _Buffer:
-    """Take a buffer of at least `size` bytes out of `_FREE_SCRATCH`, or allocate one."""
-    with suppress(KeyError):
-        _, free = _FREE_SCRATCH.popitem()
-        if len(free) >= size:
-            return free
-    return _allocate(size)
-
-
 def _rows(data: memoryview, width: int) -> npt.NDArray[np.void]:
     """View `width` bytes at every byte offset, so that one indexing operation reaches many places."""
     return np.ndarray((len(data) - width + 1,), f"V{width}", data, strides=(1,))
 
 
-def _copy_parts(source: memoryview, starts: Offsets, target: memoryview, bounds: Offsets) -> None:
-    """Copy part k of `source`, which begins at ``starts[k]``, to ``target[bounds[k]:bounds[k + 1]]``.
+def _plan_copy(
+    source: memoryview, starts: Offsets, target: memoryview, bounds: Offsets, cuts: Offsets
+) -> Iterator[_Pieces]:
+    """Yield the pieces that copy each part k from ``starts[k]`` in `source` to ``target[bounds[k]:bounds[k + 1]]``.
 
-    All parts are cut into pieces of one width. A part's last piece ends with the part, and overlaps the one before it.
+    numpy copies many pieces at once only if they have one width, so that of the shortest part is used. The rest of a
+    longer part is cut into pieces from its end, and the foremost may overlap the bytes that are already copied.
     """
     sizes = bounds[1:] - bounds[:-1]
-    width = min(int(sizes.min()), _PIECE)
-    counts = (sizes + (width - 1)) // width
+    width = int(sizes.min())
+    yield _Pieces(_rows(source, width), starts, _rows(target, width), bounds[:-1], cuts.tolist())
+    longer = (sizes > width).nonzero()[0]
+    if not len(longer):
+        return
+    remaining = sizes[longer] - width
+    width = min(width, int(remaining.max()))
+    counts = (remaining + (width - 1)) // width
     ends = counts.cumsum()
-    to = (bounds[:-1] - width * (ends - counts)).repeat(counts) + np.arange(0, width * int(ends[-1]), width)
-    to[ends - 1] = bounds[1:] - width
-    origins = (starts - bounds[:-1]).repeat(counts) + to
-    source_rows, target_rows, step = _rows(source, width), _rows(target, width), _COPY_STEP // width
-    for at in range(0, len(to), step):  # small temporary arrays stay in the CPU's cache and need no new pages
-        target_rows[to[at : at + step]] = source_rows[origins[at : at + step]]
+    to = (bounds[1:][longer] - width * ends).repeat(counts)
+    to += np.arange(0, width * len(to), width)
+    origins = (starts[longer] - bounds[longer]).repeat(counts)
+    origins += to
+    yield _Pieces(_rows(source, width), origins, _rows(target, width), to, to.searchsorted(bounds[cuts]).tolist())
 
 
 def _body_crcs(segment: Segment, run: Records, data: memoryview, starts: Offsets) -> npt.NDArray[np.uint32]:

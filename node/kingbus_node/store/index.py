@@ -68,14 +68,22 @@ def set_checks(records: Records) -> Records:
 def pack_record(row: tuple[int, ...]) -> bytes:
     """Pack one record from its fields and add the check word. For a few records this is faster than `set_checks`."""
     words = _ROW.pack(*row[:-1], 0)
-    check: int = sum(map(mul, _WORDS.unpack(words), _PLAIN_WEIGHTS)) % 65535 + 1
-    return words[:-2] + check.to_bytes(2, "little")
+    return words[:-2] + _check_bytes(words)
+
+
+def _check_bytes(record: bytes) -> bytes:
+    """Return the check word of one packed record, as it is stored."""
+    check: int = sum(map(mul, _WORDS.unpack(record), _PLAIN_WEIGHTS)) % 65535 + 1
+    return check.to_bytes(2, "little")
 
 
 def is_intact(records: Records, first_index: int) -> bool:
     """Return whether the records are intact and numbered consecutively from `first_index`."""
     if not len(records):
         return True
+    if len(records) == 1:  # as in each step of a binary search, for which numpy is several times slower
+        record = records.tobytes()
+        return int.from_bytes(record[:8], "little") == first_index and record[-2:] == _check_bytes(record)
     expected = np.arange(first_index, first_index + len(records), dtype=np.uint64)
     return bool((records["index"] == expected).all() and (records["check"] == compute_checks(records)).all())
 

@@ -2,13 +2,17 @@
 
 After an outage, all replicas catch up on the same part of the log. Separating small entries' events from their headers
 costs several times as much as copying the result, so only the first reader does it.
+
+When the memory is full, the runs that a cursor will reach soonest stay. If the newest stayed instead, cursors in many
+places would push out each other's runs before any was used, and pay for the copies too.
 """
 
 from __future__ import annotations
 
+import math
 import threading
 import time
-from collections import deque
+from bisect import bisect_left
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -26,6 +30,13 @@ class VerifiedRun(NamedTuple):
     bounds: npt.NDArray[np.int64]
     packets: npt.NDArray[np.int64]
     continuation: npt.NDArray[np.bool_]
+
+    def copy(self) -> VerifiedRun:
+        """Return a read-only copy. Its offsets are the same arrays, which become read-only here too."""
+        for shared in (self.bounds, self.packets, self.continuation):
+            shared.flags.writeable = False
+        records = np.frombuffer(self.records.tobytes(), self.records.dtype)  # a view would keep all prefetched records
+        return self._replace(data=memoryview(bytes(self.data)), records=records)
 
     def part(self, first: int, max_bytes: int) -> VerifiedRun | None:
         """Return the entries from row `first` on that fit in `max_bytes`, or None if not even one does."""
@@ -55,7 +66,7 @@ class _Kept(NamedTuple):
 
 
 class SharedRuns:
-    """The most recently verified runs of one log, up to `max_bytes` of memory. Thread-safe.
+    """Recently verified runs of one log, up to `max_bytes` of memory. Thread-safe.
 
     `wanted` returns whether other cursors are reading now. Runs under `min_run_bytes` are not kept, which keeps the
     search short. A run's `origin` identifies the file that it was read from.
@@ -66,25 +77,47 @@ class SharedRuns:
         self._max_bytes = max_bytes
         self._min_run_bytes = min_run_bytes
         self._lock = threading.Lock()
-        self._kept: deque[_Kept] = deque()  # oldest first
+        self._kept: list[_Kept] = []  # oldest first
+        self._positions: dict[object, int] = {}  # by cursor, the entry that it reads next
         self.size = 0  # the memory in use, in bytes
 
+    def move(self, cursor: object, index: int) -> None:
+        """Note that `cursor` reads entry `index` next."""
+        with self._lock:
+            self._positions[cursor] = index
+
+    def leave(self, cursor: object) -> None:
+        """Forget the position of a cursor that has stopped reading."""
+        with self._lock:
+            self._positions.pop(cursor, None)
+
     def add(self, origin: object, run: VerifiedRun) -> None:
-        """Keep a copy of `run`, whose data the caller may then change."""
+        """Keep a copy of `run`, unless the memory is full of more useful ones. The caller may then change its data."""
         if len(run.data) < self._min_run_bytes or not self._wanted():
             return
-        records = np.frombuffer(run.records.tobytes(), run.records.dtype)  # a view would keep all prefetched records
-        run = run._replace(data=memoryview(bytes(run.data)), records=records)
-        for shared in (run.bounds, run.packets, run.continuation):
-            shared.flags.writeable = False
-        first, size = int(records[0]["index"]), sum(part.nbytes for part in run)
-        if size > self._max_bytes:
-            return
+        first = int(run.records[0]["index"])
+        entries = range(first, first + len(run.records))
+        size = sum(part.nbytes for part in run)
         with self._lock:
-            while self.size + size > self._max_bytes:
-                self.size -= self._kept.popleft().size
-            self._kept.append(_Kept(run, origin, range(first, first + len(records)), size, time.monotonic()))
-            self.size += size
+            if size <= self._max_bytes and self._make_room(entries, size):
+                self._kept.append(_Kept(run.copy(), origin, entries, size, time.monotonic()))
+                self.size += size
+
+    def _make_room(self, entries: range, size: int) -> bool:
+        """Drop runs that are needed later than `entries` until `size` more bytes fit. Return whether they do."""
+        positions = sorted(self._positions.values())
+        while self.size + size > self._max_bytes:
+            distances = [_distance(positions, kept.entries) for kept in self._kept]
+            farthest = max(distances)
+            if farthest <= _distance(positions, entries):
+                return False
+            self.size -= self._kept.pop(distances.index(farthest)).size
+        return True
+
+    def has(self, index: int) -> bool:
+        """Return whether a run of any origin has entry `index`."""
+        with self._lock:
+            return any(index in kept.entries for kept in self._kept)
 
     def find(self, origin: object, index: int, max_bytes: int) -> VerifiedRun | None:
         """Return up to `max_bytes` of entries from entry `index` on, or None if that entry is not here or is larger."""
@@ -96,4 +129,10 @@ class SharedRuns:
         """Drop the runs that are older than `seconds`."""
         with self._lock:
             while self._kept and self._kept[0].added <= time.monotonic() - seconds:
-                self.size -= self._kept.popleft().size
+                self.size -= self._kept.pop(0).size
+
+
+def _distance(positions: list[int], entries: range) -> float:
+    """Return how many entries the nearest cursor has to read until it is past `entries`. `positions` ascend."""
+    behind = bisect_left(positions, entries.stop)
+    return entries.stop - positions[behind - 1] if behind else math.inf

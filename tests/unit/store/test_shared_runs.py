@@ -19,6 +19,7 @@ from kingbus_node.store import cursor as cursor_module
 from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.entry import HEADER_SIZE
 from kingbus_node.store.errors import CorruptLogError
+from kingbus_node.store.index import RECORD_SIZE, from_bytes, is_intact
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import log_path
 from kingbus_node.store.shared_runs import SharedRuns
@@ -31,13 +32,14 @@ def sharing(reader: LogReader, shared: SharedRuns, index: int = 1, offset: int =
 
 
 def blocks(cursor: Cursor, max_bytes: int = 65536) -> Iterator[bytes]:
-    """Yield the cursor's blocks. Check each, and then overwrite it, as a dump may."""
+    """Yield the cursor's blocks. Check each, and then overwrite and recycle it, as a dump may."""
     while (block := cursor.read(max_bytes)) is not None:
         check_block(block)
         assert len(block.data) <= max_bytes
         assert block.payload_start or block.position == block.records[0]["start_pos"]
         data = bytes(block.data)
         block.data[:] = bytes(len(data))
+        cursor.recycle_block()
         yield data
 
 
@@ -65,6 +67,7 @@ def test_cursors_that_take_turns_each_get_all_events_from_their_start(
 ) -> None:
     with generated_log(plan, segment_bytes) as (directory, history), pytest.MonkeyPatch.context() as patch:
         patch.setattr(cursor_module, "_SMALL", 1 << 30)
+        patch.setattr(cursor_module, "_CHUNK", 3000)
         reader, shared = LogReader(directory), SharedRuns(lambda: True, min_run_bytes=0)
         streams, expected = [], []
         for _ in range(4):
@@ -106,16 +109,75 @@ def test_follower_gets_the_verified_copy_until_it_expires(reader: LogReader, tmp
             list(blocks(sharing(reader, shared)))
 
 
+def test_full_memory_keeps_the_run_that_a_cursor_needs_next(reader: LogReader) -> None:
+    shared = SharedRuns(lambda: True, max_bytes=200_000, min_run_bytes=0)
+    follower = sharing(reader, shared, 10)
+    follower.read(65536)
+    assert not follower.is_next_shared
+    list(blocks(sharing(reader, shared, follower.next_index)))
+    assert follower.is_next_shared
+
+    follower.close()
+    later = sharing(reader, shared, 1000)
+    later.read(65536)
+    list(blocks(sharing(reader, shared, later.next_index)))
+    assert later.is_next_shared
+
+
+def test_buffer_is_reused_only_after_it_is_recycled(reader: LogReader) -> None:
+    first = reader.cursor(10)
+    held = first.read(100_000).data
+    expected = bytes(held)
+    list(blocks(reader.cursor(300), 100_000))
+    assert held == expected
+
+    first.recycle_block()
+    reused = reader.cursor(300).read(100_000).data
+    assert reused.obj is held.obj
+    expected = bytes(reused)
+    first.recycle_block()
+    first.read(100_000)
+    assert reused == expected
+
+
+@pytest.mark.parametrize("sizes", [[50], [50, 51], [50, 100, 150], [19, 20, 300, 9000]])
+def test_copying_small_entries_equals_reading_them_in_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sizes: list[int]
+) -> None:
+    log, source = new_log(tmp_path)
+    write(log, *(source.transaction([size] * (1 + size % 3)) for size in sizes * 20))
+    log.close()
+    monkeypatch.setattr(cursor_module, "_CHUNK", 1000)
+    results = []
+    for small in (0, 1 << 30):
+        monkeypatch.setattr(cursor_module, "_SMALL", small)
+        block = LogReader(tmp_path).cursor(3).read(1 << 20)
+        results.append((bytes(block.data), block.packets.tolist()))
+    assert results[0] == results[1]
+
+
+def test_corrupt_index_record_is_detected_alone_as_in_a_batch(reader: LogReader) -> None:
+    stored = reader.cursor(10).read(65536).records[:2].tobytes()
+    for count in (1, 2):
+        assert is_intact(from_bytes(stored)[:count], 10)
+        assert not is_intact(from_bytes(stored)[:count], 11)
+        for bit in range(8 * RECORD_SIZE):
+            corrupt = bytearray(stored)
+            corrupt[bit // 8] ^= 1 << bit % 8
+            assert not is_intact(from_bytes(corrupt)[:count], 10)
+
+
 def test_nothing_is_kept_without_another_reader(reader: LogReader) -> None:
     shared = SharedRuns(lambda: False, min_run_bytes=0)
     assert list(blocks(sharing(reader, shared)))
     assert shared.size == 0
 
 
-@pytest.mark.parametrize("copying", [True, False])
+@pytest.mark.parametrize(("copying", "chunk"), [(True, 1 << 20), (True, 400), (False, 1 << 20)])
 def test_a_flipped_bit_anywhere_in_a_body_is_detected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, copying: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, copying: bool, chunk: int
 ) -> None:
+    monkeypatch.setattr(cursor_module, "_CHUNK", chunk)
     monkeypatch.setattr(cursor_module, "_SMALL", 1 << 30 if copying else 0)
     log, source = new_log(tmp_path)
     write(log, *(source.transaction([19, 20]) for _ in range(3)))

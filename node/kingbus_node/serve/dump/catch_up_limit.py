@@ -1,4 +1,4 @@
-"""Lets the dumps that are catching up prepare their blocks one at a time. They send them in parallel.
+"""Lets the dumps that are catching up prepare their blocks in turns. They send them in parallel.
 
 The threads of a process share the GIL. Next to hundreds of dumps that read without pause, a login or an up-to-date
 replica would wait for seconds at each step. Even four would spend a quarter of their time passing the GIL around,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Final
 
 from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
@@ -16,6 +17,7 @@ from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.sent_gtids import ReportedState
 from kingbus_node.serve.dump.table_ids import Disconnects
+from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.shared_runs import SharedRuns
 
 _FEW_DUMPS: Final = 4
@@ -30,8 +32,9 @@ class Registry:
     def __init__(
         self, on_add: Callable[[Dump], None] = lambda _: None, on_remove: Callable[[Dump], None] = lambda _: None
     ) -> None:
-        self.catch_up = CatchUpLimiter()
         self.disconnects = Disconnects()
+        self._verifying = CatchUpLimiter()
+        self._copying = CatchUpLimiter()
         self.live = LiveLoop()
         self.reported = ReportedState()
         self.shared_runs = SharedRuns(wanted=lambda: self._reading > 1)
@@ -68,6 +71,15 @@ class Registry:
         """Return all dumps, oldest first."""
         with self._lock:
             return list(self._dumps.values())
+
+    def catch_up_slot(self, cursor: Cursor) -> AbstractContextManager[None]:
+        """Return the slot in which a dump that is catching up prepares its cursor's next block.
+
+        Copies of shared runs have a queue of their own, which moves faster. A dump thus closes up on the one ahead of
+        it. In a single queue they would keep their distance, and all runs between them would have to stay in memory.
+        """
+        limiter = self._copying if cursor.is_next_shared else self._verifying
+        return limiter.slot()
 
     @property
     def few_catch_up(self) -> bool:

@@ -449,7 +449,7 @@ class _Stream:
         """Send a block or wait for one. Return False when the stream has ended."""
         if self._handle_stop_request():
             return False
-        with self._registry.catch_up.slot() if self._catching_up else nullcontext():
+        with self._registry.catch_up_slot(cursor) if self._catching_up or cursor.is_far_behind else nullcontext():
             block = self._read(cursor)
             if block is None:
                 self._dump.wakeup.clear()
@@ -465,6 +465,7 @@ class _Stream:
         if self._disconnect is not Disconnect.NO:
             self._end_for_new_table_ids(block.file_id)
             return False
+        cursor.recycle_block()
         if block.complete:
             record = block.records[-1]
             self._record_progress(block.last_index, int(record["end_pos"]), int(record["timestamp"]))
@@ -762,6 +763,8 @@ class _Stream:
 
     def _wants_ack(self, view: BlockView) -> bool:
         """Return whether to request a semi-sync acknowledgement for the block's last event."""
+        if not self._dump.semi_sync:
+            return False
         return len(view) > 0 and not view.ends_in_transaction and int(view.types[-1]) in ENDS_TRANSACTION
 
     def _flush(self) -> None:
