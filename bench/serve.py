@@ -47,7 +47,7 @@ from pathlib import Path
 import pymysql
 from bench.figures import figure
 from bench.ingest import _MARIADB_OPTIONS, _OPTIONS, WORKLOADS
-from bench.live.usage import cpu_seconds, process_group
+from bench.live.usage import cpu_seconds, peak_megabytes, process_group, pss_megabytes
 from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
@@ -242,9 +242,16 @@ def measure(workload: str, megabytes: int, options: argparse.Namespace) -> None:
                     ours, theirs = compare(load, node, server, options.rounds)
                     ratio = ours.speed / theirs.speed
                     print(f"{workload}, {load}: node {ours}; source {theirs}; {ratio:.2f} x", flush=True)
-                    if request.mode != "spread" and (target := _TARGETS.get((workload, readers))):
+                    if target := _TARGETS.get((workload, readers)):
                         name = f"serving {workload}, {load}, beside the source"
                         figure(name, f"{ours.speed:.0f} MB/s", ratio, target, "x", at_least=True)
+                print(f"{workload}, the node's memory: {memory(node)}", flush=True)
+
+
+def memory(node: NodeProcess) -> str:
+    """Describe the memory of all the node's processes."""
+    pids = process_group(node.pid)
+    return f"{peak_megabytes(pids):.0f} MB at the peak (RSS), {pss_megabytes(pids):.0f} MB at the end (PSS)"
 
 
 def holds_all(node: NodeProcess, server: Server) -> bool:

@@ -31,6 +31,12 @@ def cpu_seconds(pids: Iterable[int]) -> float:
         raise BenchmarkError("a measured process exited during the run") from error
 
 
+def peak_megabytes(pids: Iterable[int]) -> float:
+    """Return the sum of these processes' peak resident set sizes, in units of 10**6 bytes."""
+    statuses = "".join(Path(f"/proc/{pid}/status").read_text() for pid in pids)
+    return sum(map(int, re.findall(r"^VmHWM:\s+(\d+) kB", statuses, re.MULTILINE))) * 1024 / 1e6
+
+
 def pss_megabytes(pids: Iterable[int]) -> float:
     """Return the proportional set size of these processes' anonymous and shared memory, in units of 10**6 bytes."""
     # Mapped files are left out: a process's share of them changes whenever another server or node starts.
