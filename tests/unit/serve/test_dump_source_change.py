@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 from support.binlogs.make import Maker
 from unit.serve.dumps import CAPABLE, ServedLog, by_gtid, by_position, with_positions
+from unit.serve.growing_log import gtid_range
 
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import EventType, Flavor
@@ -165,6 +166,13 @@ def test_zongji_at_the_end_of_the_log_gets_the_error_on_an_open_connection(files
         assert is_retryable_error(client.packet())
         client.thread.join(0.1)
         assert client.thread.is_alive()
+
+
+def test_fork_of_zongji_is_disconnected_and_resumes_by_gtid(files):
+    files.add_change("switch")
+    assert is_retryable_error(files.served.run(by_gtid(""), client_name="Node-MySQL-2").end)
+    resumed = files.served.run(by_gtid(gtid_range(1, 1)), client_name="Node-MySQL-2")
+    assert resumed.types.count(EventType.XID) == 1
 
 
 def test_zongji_keeps_its_connection_at_ordinary_rotations(files):

@@ -26,7 +26,7 @@ class ClientKind(Enum):
     PYTHON_MYSQL_REPLICATION = auto()
     """It forgets table ids only at a ROTATE that has a timestamp."""
     ZONGJI = auto()
-    """It forgets table ids only with its connection."""
+    """ZongJi or its fork. It forgets table ids only with its connection."""
     CANAL_SEARCH = auto()
     """Alibaba canal while it looks for its start position. It delivers no rows from such a dump."""
     OTHER = auto()
@@ -47,5 +47,7 @@ def client_kind(info: ConnectionInfo, request: DumpRequest) -> ClientKind:
     if not info.client_name and sets_capability and info.replica_uuid:
         return ClientKind.CANAL_SEARCH
     if not info.client_name and request.file_ends_with_nul:
+        return ClientKind.ZONGJI
+    if info.client_name == "Node-MySQL-2":  # the driver of @vlasky/zongji
         return ClientKind.ZONGJI
     return ClientKind.OTHER

@@ -479,7 +479,7 @@ class _Stream:
         if self._disconnect is Disconnect.AFTER_CHECKPOINT:
             self._keep_open(_CHECKPOINT_PAUSE)
             if dump.stop is None:
-                self._registry.disconnects.record_pause(dump.info.user, dump.request, file_id)
+                self._registry.disconnects.record_pause(dump, file_id)
         self._out.add_packet(err_packet(table_ids_changed(self._artificial.file)))
         self._flush()
         # ZongJi drops the events that it has not parsed yet as soon as the connection closes, and the ROTATE with them.

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import threading
 from enum import Enum, auto
-from typing import Final
+from typing import Final, TypeAlias
 
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import FormatDescription
@@ -26,6 +26,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.wire.commands import DumpRequest
 
 _REMEMBERED_DISCONNECTS: Final = 1024
+_RequestedStart: TypeAlias = tuple[DumpRequest, str | None]  # MariaDB's GTID position is not part of the request
 
 
 class Disconnect(Enum):
@@ -46,29 +47,33 @@ class Disconnects:
     """
 
     def __init__(self) -> None:
-        # By user, server id and file id, oldest first: the last request that was given time for a checkpoint.
-        self._paused: dict[tuple[str, int, int], DumpRequest | None] = {}
+        # By user, server id and file id, oldest first: the start of the last dump that had time for a checkpoint.
+        self._paused: dict[tuple[str, int, int], _RequestedStart | None] = {}
         self._lock = threading.Lock()
 
-    def decide(self, user: str, request: DumpRequest, file_id: int) -> Disconnect:
+    def decide(self, dump: Dump, file_id: int) -> Disconnect:
         """Return what happens to a dump that has reached a file with old table ids."""
-        key = (user, request.server_id, file_id)
+        key = (dump.info.user, dump.request.server_id, file_id)
         with self._lock:
             if key not in self._paused:
                 if len(self._paused) == _REMEMBERED_DISCONNECTS:
                     del self._paused[next(iter(self._paused))]
                 self._paused[key] = None
                 return Disconnect.NOW
-            if self._paused[key] == request:
+            if self._paused[key] == _requested_start(dump):
                 return Disconnect.NO
             return Disconnect.AFTER_CHECKPOINT
 
-    def record_pause(self, user: str, request: DumpRequest, file_id: int) -> None:
+    def record_pause(self, dump: Dump, file_id: int) -> None:
         """Record that a reader has stayed for the whole pause. One that has left may have failed before any row."""
-        key = (user, request.server_id, file_id)
+        key = (dump.info.user, dump.request.server_id, file_id)
         with self._lock:
             if key in self._paused:
-                self._paused[key] = request
+                self._paused[key] = _requested_start(dump)
+
+
+def _requested_start(dump: Dump) -> _RequestedStart:
+    return dump.request, dump.info.text_variable("slave_connect_state")
 
 
 class CachedTableIds:
@@ -108,4 +113,4 @@ class CachedTableIds:
         if continues_series(previous, file) and not has_restarted:
             return Disconnect.NO
         self._has_ids = False
-        return self._disconnects.decide(self._dump.info.user, self._dump.request, file.id)
+        return self._disconnects.decide(self._dump, file.id)
