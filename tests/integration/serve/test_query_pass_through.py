@@ -386,6 +386,20 @@ def test_kill_interrupts_the_sessions_own_statement_at_the_source(chain, session
     wait_until(lambda: not source_sessions(chain, "%BENCHMARK%"), 60, "the statement to end at the source")
 
 
+def test_killed_statement_does_not_get_a_lock_that_is_released_after_the_kill(chain, session):
+    with (
+        closing(connect(chain.node)) as victim,
+        ThreadPoolExecutor() as threads,
+        closing(chain.source.connect()) as holder,
+    ):
+        rows(holder, "LOCK TABLES shop.items WRITE")
+        outcome = threads.submit(failure, rows, victim, "SELECT id AS blocked FROM shop.items")
+        wait_until(lambda: source_sessions(chain, "%AS blocked%"), 60, "the statement to start")
+        rows(session, f"KILL QUERY {victim.thread_id()}")
+        rows(holder, "UNLOCK TABLES")
+        assert outcome.result(60)[0] == 1317
+
+
 @pytest.mark.parametrize(("user", "reason"), [("reader", "Kingbus's own account"), ("mistyped", "Access denied")])
 def test_unusable_account_gets_the_reason_and_can_still_dump(chain, user, reason):
     code, text = failure(query, chain.node, "SELECT * FROM shop.items", user)

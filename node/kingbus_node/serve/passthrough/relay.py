@@ -20,6 +20,7 @@ from kingbus_node.dbserver.client.connection import ClientLogin
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.serve.channel import ClientChannel
 from kingbus_node.serve.charsets import UTF8MB4_GENERAL_CI
+from kingbus_node.serve.connection_info import SourceSession
 from kingbus_node.serve.passthrough.binlog_access import ReadsBinlogError, check_account
 from kingbus_node.serve.passthrough.connection_ids import kill_target
 from kingbus_node.serve.passthrough.node_values import NodeValues
@@ -180,6 +181,20 @@ class PassThrough:
         assert self._upstream is not None
         with self._fatal_on_source_error():
             return kill_target(named_id, self._sql.node.processes(), self._upstream.is_current)
+
+    def current_session(self, connection_id: int) -> SourceSession | None:
+        """Implement `SourceServices.current_session`."""
+        assert self._upstream is not None
+        sessions = {process.connection_id: process.source_session for process in self._sql.node.processes()}
+        session = sessions.get(connection_id)
+        with self._fatal_on_source_error():
+            return session if session is not None and self._upstream.is_current(session) else None
+
+    def interrupt(self, session: SourceSession) -> None:
+        """Implement `SourceServices.interrupt`. The source refuses if the session has ended or has another account."""
+        assert self._upstream is not None
+        with self._fatal_on_source_error(), contextlib.suppress(MySQLError):
+            self._upstream.fetch(f"KILL QUERY {session.connection_id}")
 
     def files_ahead(self) -> list[LogFile]:
         """Implement `SourceServices.files_ahead`."""

@@ -121,13 +121,17 @@ class SqlSession(SessionState):
             text = "Connection was killed" if self.view.mariadb else INTERRUPTED
             raise fatal_error(code, text)
         owner = None if Privilege.CONNECTION_ADMIN in self.info.privileges else self.info.user
+        at_source = None if self.source is None else self.source.current_session(target)
         match self.node.kill(target, owner, query_only=query_only):
             case KillOutcome.DENIED:
                 raise error(ErrorCode.KILL_DENIED, f"You are not owner of thread {connection_id}")
             case KillOutcome.UNKNOWN:
                 raise error(ErrorCode.NO_SUCH_THREAD, f"Unknown thread id: {connection_id}")
             case KillOutcome.ENDED:
-                return
+                # The killed session does this too, but later. By then the client may have released a lock for which
+                # the statement was waiting, and the statement would commit.
+                if self.source is not None and at_source is not None:
+                    self.source.interrupt(at_source)
 
     def _purge(self, statement: PurgeLogs) -> Ok:
         self.check_privilege("PURGE")

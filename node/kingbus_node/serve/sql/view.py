@@ -92,6 +92,12 @@ class SourceServices(Protocol):
     def kill_target(self, named_id: int) -> int:
         """Return the node's id for the connection that a KILL names by either of its ids. Raises `MySQLError`."""
 
+    def current_session(self, connection_id: int) -> SourceSession | None:
+        """Return the session that a connection of the node has at the current source. Raises `MySQLError`."""
+
+    def interrupt(self, session: SourceSession) -> None:
+        """Interrupt a session's statement at the source, if this session's account may. Raises `MySQLError`."""
+
     def files_ahead(self) -> Sequence[LogFile]:
         """Return the files of which the log still lacks a part or all, with their full sizes. Raises `MySQLError`."""
 
