@@ -100,6 +100,9 @@ def zongji(*arguments, **options):
     return replace(by_position(*arguments, **options), file_ends_with_nul=True)
 
 
+MID_FILE = zongji(4 + len(MAKER.format_description()), name_of(1))
+
+
 def is_retryable_error(packet):
     return packet[:3] == struct.pack("<BH", 0xFF, ErrorCode.SERVER_SHUTDOWN)
 
@@ -184,21 +187,26 @@ def test_zongji_keeps_its_connection_at_ordinary_rotations(files):
 def test_zongji_whose_tables_were_idle_does_not_reconnect_forever(files, monkeypatch):
     monkeypatch.setattr(stream, "_CHECKPOINT_PAUSE", 0.01)
     files.add_change("switch")
-    assert [is_retryable_error(files.served.run(zongji()).end) for _ in range(3)] == [True, True, False]
-    assert is_retryable_error(files.served.run(zongji(server_id=6)).end)
-    assert is_retryable_error(files.served.run(zongji(4, name_of(1))).end)
+    assert [is_retryable_error(files.served.run(MID_FILE).end) for _ in range(3)] == [True, True, False]
+    assert is_retryable_error(files.served.run(replace(MID_FILE, server_id=6)).end)
+
+
+def test_zongji_that_replays_a_whole_file_is_never_let_through(files, monkeypatch):
+    monkeypatch.setattr(stream, "_CHECKPOINT_PAUSE", 0)
+    files.add_change("switch")
+    assert all(is_retryable_error(files.served.run(zongji(4, name_of(1))).end) for _ in range(4))
 
 
 def test_zongji_that_keeps_failing_before_its_first_row_is_not_let_through(files, monkeypatch):
     """That happens while the source is down, because ZongJi queries each table's columns."""
     monkeypatch.setattr(stream, "_CHECKPOINT_PAUSE", 600)
     files.add_change("switch")
-    sent = len(files.served.run(zongji()).events)
+    sent = len(files.served.run(MID_FILE).events)
     for _ in range(3):
-        with files.served.start(zongji()) as client:
+        with files.served.start(MID_FILE) as client:
             client.events(sent)
     monkeypatch.setattr(stream, "_CHECKPOINT_PAUSE", 0)
-    assert is_retryable_error(files.served.run(zongji()).end)
+    assert is_retryable_error(files.served.run(MID_FILE).end)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ import threading
 from enum import Enum, auto
 from typing import Final, TypeAlias
 
-from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.constants import FIRST_POSITION, EventType
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.serve.dump.client_kind import ClientKind
 from kingbus_node.serve.dump.dump import Dump
@@ -44,6 +44,9 @@ class Disconnects:
     A reader that comes back to the same change gets time to save its position before it is disconnected again. If it
     then starts at the same position once more, nothing in between was of interest to it. ZongJi caches only the ids of
     tables that it reports, so that reader may pass.
+
+    A reader that returns to the start of a file never passes. That is no position after a row, so it may have cached
+    any table. It has a fixed start, or has saved the position 0 that newer MariaDB releases give their row events.
     """
 
     def __init__(self) -> None:
@@ -60,7 +63,8 @@ class Disconnects:
                     del self._paused[next(iter(self._paused))]
                 self._paused[key] = None
                 return Disconnect.NOW
-            if self._paused[key] == _requested_start(dump):
+            is_checkpoint = dump.by_gtid or dump.request.position > FIRST_POSITION
+            if is_checkpoint and self._paused[key] == _requested_start(dump):
                 return Disconnect.NO
             return Disconnect.AFTER_CHECKPOINT
 
