@@ -72,7 +72,7 @@ class SharedRuns:
     search short. A run's `origin` identifies the file that it was read from.
     """
 
-    def __init__(self, wanted: Callable[[], bool], max_bytes: int = 12 << 20, min_run_bytes: int = 128 << 10) -> None:
+    def __init__(self, wanted: Callable[[], bool], max_bytes: int = 20 << 20, min_run_bytes: int = 128 << 10) -> None:
         self._wanted = wanted
         self._max_bytes = max_bytes
         self._min_run_bytes = min_run_bytes

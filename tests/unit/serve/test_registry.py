@@ -165,13 +165,13 @@ def test_first_listed_variable_name_takes_precedence() -> None:
     assert info.int_variable("nope") is None
 
 
-def test_at_most_four_dumps_may_hold_a_large_block(dumps: Dumps) -> None:
-    registry, added = Registry(), [dumps.make() for _ in range(6)]
+def test_blocks_shrink_as_more_dumps_read(dumps: Dumps) -> None:
+    registry, added = Registry(), [dumps.make() for _ in range(22)]
     allowed = []
     for dump in added:
         registry.add(dump)
-        allowed.append(registry.few_catch_up)
-    assert allowed == [True] * 4 + [False] * 2
+        allowed.append(registry.block_bytes(1 << 20, 4 << 20))
+    assert allowed == [4 << 20] * 4 + [2 << 20] * 16 + [1 << 20] * 2
     for dump in added:
         registry.remove(dump)
-    assert registry.few_catch_up
+    assert registry.block_bytes(1 << 20, 4 << 20) == 4 << 20

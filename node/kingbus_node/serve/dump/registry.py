@@ -21,6 +21,8 @@ from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.shared_runs import SharedRuns
 
 _FEW_DUMPS: Final = 4
+_SEVERAL_DUMPS: Final = 20
+_MEDIUM_BLOCK: Final = 2 << 20  # bytes; the largest buffer that cursors pass on to each other
 
 
 class Registry:
@@ -81,10 +83,14 @@ class Registry:
         limiter = self._copying if cursor.is_next_shared else self._verifying
         return limiter.slot()
 
-    @property
-    def few_catch_up(self) -> bool:
-        """Whether so few dumps are outside the shared loop that each may hold a large block."""
-        return self._reading <= _FEW_DUMPS
+    def block_bytes(self, smallest: int, largest: int) -> int:
+        """Return how much a dump may read at once. Larger blocks are faster, but each dump that reads holds one."""
+        reading = self._reading
+        if reading <= _FEW_DUMPS:
+            return largest
+        if reading <= _SEVERAL_DUMPS:
+            return max(smallest, min(_MEDIUM_BLOCK, largest))
+        return smallest
 
     @property
     def _reading(self) -> int:

@@ -125,7 +125,7 @@ class DumpSettings:
     """The node's settings for dumps.
 
     server_id: used in artificial events.
-    block_bytes: bytes read and held at a time (none while idle). At least 65536.
+    block_bytes: bytes read and held at a time while many dumps catch up (none while idle). At least 65536.
     large_block_bytes: the same while few dumps catch up. It fits a 4 MiB entry, which in pieces is read twice.
     late_timeout: seconds to wait for a missing position or GTID, as a replica from another node may be slightly ahead.
     finite: the log will never grow, as in a restore. A server that is ahead of it or wrote part of it is refused.
@@ -498,7 +498,7 @@ class _Stream:
         """
         settings = self._settings
         try:
-            block = cursor.read(settings.large_block_bytes if self._registry.few_catch_up else settings.block_bytes)
+            block = cursor.read(self._registry.block_bytes(settings.block_bytes, settings.large_block_bytes))
         except Exception:
             if self._event_left:
                 self._dump.channel.abort()
