@@ -53,6 +53,9 @@ def test_raw_files_have_only_the_allowed_tables(history, user, tmp_path):
     mysqlbinlog(testbed, proxy.port, user, "--raw", f"--result-file={tmp_path}/", gtid=user == "plain")
     files = sorted(tmp_path.iterdir())
     assert [file.name for file in files] == testbed.source.binary_logs()
+    if user != "plain" and testbed.source.flavor is Flavor.MARIADB:
+        # Fillers keep the positions. Later files have statements that are longer once they are rewritten.
+        assert files[0].stat().st_size == int(testbed.source.sql("SHOW BINARY LOGS")[0][1])
     events = [event for file in files for event in split_events(file.read_bytes()[FIRST_POSITION:])]
     testbed.assert_received_only(readable(events), FILTER.allows, secrets)
     testbed.assert_received_only(proxy.received(), FILTER.allows, secrets)

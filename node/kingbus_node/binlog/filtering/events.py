@@ -177,7 +177,9 @@ def empty_transaction(
     commit_at = end - size_of(commit)
     if flavor is Flavor.MARIADB:  # its GTID event is the BEGIN, and has flags for DDL, XA and a two-phase ALTER
         body = head_of(event)[_MARIADB_GTID_NUMBER] + _MARIADB_GTID_REST
-        yield at, _assemble(head_of(event)[:HEADER_LENGTH], [body], len(body), checksum)
+        begin = _assemble(head_of(event)[:HEADER_LENGTH], [body], len(body), checksum)
+        yield at, begin
+        at += size_of(begin)
     else:
         yield gtid
         at += size_of(event)
@@ -188,10 +190,10 @@ def empty_transaction(
         yield at, begin
         at += size_of(begin)
         yield at, None
-        while same_size and at < commit_at:
-            size = commit_at - at if commit_at - at < 2 * CHUNK else CHUNK
-            yield at, filler(event, size, at + size, checksum)
-            at += size
+    while same_size and at < commit_at:
+        size = commit_at - at if commit_at - at < 2 * CHUNK else CHUNK
+        yield at, filler(event, size, at + size, checksum)
+        at += size
     yield commit_at, commit
 
 

@@ -117,7 +117,7 @@ class Fill(Enum):
 
     NOTHING = auto()
     SAME_SIZE = auto()
-    """A filler of the same size. A MySQL replica that connects by position computes it by counting bytes.
+    """A filler of the same size. mysqlbinlog, and a MySQL replica that connects by position, count bytes.
     In an unpacked transaction, this is `SAME_COUNT`.
     """
     SAME_COUNT = auto()

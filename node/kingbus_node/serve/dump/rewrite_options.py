@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.filtering.transactions import Fill, Options, Rewriter, rewriter_for
+from kingbus_node.serve.dump.client_kind import ClientKind, client_kind
 from kingbus_node.serve.dump.dump import Dump
 from kingbus_node.serve.dump.old_replicas import MariadbCapability
 from kingbus_node.serve.dump.refusals import cannot_rewrite, filter_not_ready, replica_by_position
@@ -32,7 +33,8 @@ def choose_rewriter(dump: Dump, flavor: Flavor, metadata: Metadata, *, is_cluste
     ignore_case = info.tables is not None and ignores_case(metadata)
     if ignore_case is None:
         raise MaybeLateError(filter_not_ready())
-    if not mariadb and not dump.by_gtid:
+    is_mysqlbinlog = client_kind(info, dump.request) is ClientKind.MYSQLBINLOG
+    if not dump.by_gtid and (is_mysqlbinlog or not mariadb):
         fill = Fill.SAME_SIZE
     else:  # Debezium's connector neither names itself nor registers
         fill = Fill.NOTHING if info.client_name or info.registration else Fill.SAME_COUNT
