@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+import pymysql
+
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.releases import ServerBinaries
 
 COM_BINLOG_DUMP = 0x12
@@ -125,7 +127,21 @@ def dumping(
     password: str = REPLICATION_PASSWORD,
 ) -> Iterator[Socket]:
     """Log in, run statements, send a dump command, and yield the socket for `read_packet`."""
-    with closing(connect(port, user=user, password=password, host=host)) as connection:
+    connection = pymysql.connect(
+        host=host,
+        port=port,
+        user=user,
+        password=password,
+        autocommit=True,
+        read_timeout=300,
+        write_timeout=300,
+        ssl_disabled=True,
+        defer_connect=True,
+    )
+    # Under PyMySQL's name, a node would take this client for python-mysql-replication, and give ROTATE events a time.
+    connection._connect_attrs["_client_name"] = "raw"
+    connection.connect()
+    with closing(connection):
         with connection.cursor() as cursor:
             for statement in statements:
                 cursor.execute(statement)
