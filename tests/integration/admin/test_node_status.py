@@ -125,8 +125,14 @@ def test_metrics_count_received_and_sent_data(chain: Chain) -> None:
     assert 0.9 * size < now["kingbus_source_bytes_total"] < 1.1 * size + 10_000
     assert now["kingbus_store_bytes"] > 0.9 * size
     assert now["kingbus_fsync_seconds_count"] > 0
-    (sent,) = (value for name, value in now.items() if name.startswith("kingbus_replica_sent_bytes_total"))
-    assert sent > 0.9 * size
+
+    def sent():
+        """Return the replica's bytes, which its serve process reports about once a second."""
+        samples = metrics(chain).items()
+        (count,) = (value for name, value in samples if name.startswith("kingbus_replica_sent_bytes_total"))
+        return count
+
+    wait_until(lambda: sent() > 0.9 * size, 60, "the sent bytes to be counted", found=lambda: str(sent()))
     chain.workload.everything()
     chain.wait_node()
     assert metrics(chain)["kingbus_source_events_total"] > now["kingbus_source_events_total"]
