@@ -278,7 +278,7 @@ class ConnectionTable:
         ]
 
     def retention(self) -> ServedRetention | None:
-        """Return the retention that connections are told, or None if it is still `ServeOptions.retention`."""
+        """Return the retention that SQL variables report, or None if it is still `ServeOptions.retention`."""
         return self._retention
 
     # -- for the rest of the node

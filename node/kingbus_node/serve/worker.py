@@ -300,7 +300,7 @@ class Worker:
             self._core.notify(ConnectionTable.end_dump, info.connection_id, channel.sent_bytes, code, reason, purged)
 
     def _dump_end(self, request: DumpRequest, info: ConnectionInfo) -> Callable[[int], bool] | None:
-        """Return `DumpEnd.is_reached` for a non-blocking dump of a user that is told the source's positions."""
+        """Return `DumpEnd.is_reached` for a non-blocking dump of a user that gets the source's positions."""
         if not request.non_block or self._dump_settings.finite:
             return None
         user = self._server.users.find(info.user)

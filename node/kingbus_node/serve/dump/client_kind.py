@@ -24,7 +24,7 @@ class ClientKind(Enum):
     MYSQLBINLOG = auto()
     """mysqlbinlog or mariadb-binlog. It counts bytes too, and ignores the position in a ROTATE."""
     PYTHON_MYSQL_REPLICATION = auto()
-    """It forgets table ids only at a ROTATE that has a timestamp."""
+    """The Python library, which forgets table ids only at a ROTATE that has a timestamp."""
     ZONGJI = auto()
     """ZongJi or its fork. It forgets table ids only with its connection."""
     CANAL_SEARCH = auto()
