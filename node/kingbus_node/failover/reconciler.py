@@ -14,16 +14,15 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.decisions import (
-    ReplicaAction,
     SourceAction,
     SourceDecision,
-    decide_replica,
     decide_source,
     protected_servers,
     skipping_replicas,
 )
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.promotion import Progress, PromotionRunner
+from kingbus_node.failover.replica_decisions import ReplicaAction, decide_replica
 from kingbus_node.failover.repoint import Repointer
 from kingbus_node.failover.restarts import start_changes
 from kingbus_node.failover.state import event_metadata

@@ -37,10 +37,8 @@ from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import (
-    ReplicaAction,
     SourceAction,
     SourceDecision,
-    decide_replica,
     decide_source,
     protected_servers,
     requested_target,
@@ -48,6 +46,7 @@ from kingbus_node.failover.decisions import (
 from kingbus_node.failover.faults import Obstacle, automatic_target, failover_obstacle
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, protection, server_health, warnings
+from kingbus_node.failover.replica_decisions import ReplicaAction, decide_replica
 from kingbus_node.store.metadata import KnownSource, Metadata, Writable
 from kingbus_node.util.errors import CommandRejected
 

@@ -32,12 +32,13 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.failover.applied_lag import AppliedLag
-from kingbus_node.failover.decisions import decide_replica, decide_source, requested_target
+from kingbus_node.failover.decisions import decide_source, requested_target
 from kingbus_node.failover.doubts import DoubtRecorder
 from kingbus_node.failover.drain import drain_target
 from kingbus_node.failover.faults import automatic_target
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, server_health
+from kingbus_node.failover.replica_decisions import decide_replica
 from kingbus_node.store.metadata import KnownSource, Metadata, StoredSource
 from kingbus_node.util.errors import CommandRejected
 
