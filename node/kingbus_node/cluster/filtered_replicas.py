@@ -33,6 +33,8 @@ class Doubt(StrEnum):
     SAME_SERVER_ID = "(the same server_id)"
     IMPORT = "(an import)"
     DIFFERS = "(a difference)"
+    FAILED_TRANSACTION = "(a failed transaction)"  # the only doubt that can end without a comparison
+    REPEATED_TRANSACTION = "(a repeated transaction)"
 
     def describe(self, server: object, source: object) -> str:
         """Return the reason and its remedy, to follow the server's name."""
@@ -50,10 +52,12 @@ class Doubt(StrEnum):
 
 _CAUSES: Final = {
     Doubt.FILTER: "it has run with a replication filter",
-    Doubt.IGNORED_ERRORS: "it was set to ignore replication errors",
+    Doubt.IGNORED_ERRORS: "it was set to ignore replication errors, or to skip or alter changes",
     Doubt.DATA_ERROR: "a replicated transaction did not match its data",
     Doubt.SAME_SERVER_ID: "it has run with the source's server_id",
-    Doubt.CRASH: "it has restarted without a drain while innodb_flush_log_at_trx_commit was not 1",
+    Doubt.CRASH: "it has restarted without a drain while innodb_flush_log_at_trx_commit or sync_binlog was not 1",
+    Doubt.FAILED_TRANSACTION: "a replicated transaction has failed there, and is not known to have been applied since",
+    Doubt.REPEATED_TRANSACTION: "it has applied a statement a second time after a crash",
 }
 _DOUBTS: Final = {doubt.value: doubt for doubt in Doubt}
 
@@ -103,8 +107,9 @@ def find_doubt(metadata: Metadata, identity: str) -> Doubt | None:
 
 
 def with_doubt(metadata: Metadata, identity: str, doubt: Doubt) -> Changes:
-    """Return the change that records a doubt. It replaces an earlier one only if it calls for a rebuild."""
-    if find_doubt(metadata, identity) and doubt not in (Doubt.IMPORT, Doubt.DIFFERS):
+    """Return the change that records a doubt. It replaces an earlier one only if it is harder to settle."""
+    earlier = find_doubt(metadata, identity)
+    if earlier not in (None, Doubt.FAILED_TRANSACTION) and doubt not in (Doubt.IMPORT, Doubt.DIFFERS):
         return {}
     return with_filtered(metadata, {replica_id(identity): doubt.value})
 

@@ -15,6 +15,7 @@ The rules:
 6. Each decision is a pure function of one `Observation`. A server is polled again before its clients are shut out.
 7. Once the source has left its address, applications are routed there only after a poll has identified it again.
 8. A candidate that was seen in a state that can skip rows is promoted only after a comparison or a rebuild (`doubts`).
+   A source that may have lost rows in a crash stays fenced until it is replaced.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.failover.automatic import AutomaticFailover
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.decisions import requested_target
-from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin
+from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin, without_lossy_boot
 from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.faults import source_fault
@@ -141,6 +142,9 @@ class FailoverController:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
         seen = self.topology.observe_for_promotion()
+        if accept_loss and self._names_doubted_source(seen, to):
+            self.topology.record(leader_term, lambda old: without_lossy_boot(old, seen.source))
+            return _kept_source(seen.source)
         promotion = self._find_running(seen, to, accept_loss=accept_loss)
         if promotion is None:
             if (finished := self._find_finished(seen, to)) is not None:
@@ -168,6 +172,9 @@ class FailoverController:
             )
         return _result(promotion.to, str(progress.old_source or promotion.former), progress)
 
+    def _names_doubted_source(self, seen: Observation, to: str | None) -> bool:
+        return to is not None and bool(seen.why_source_doubted()) and self.topology.resolve(to) == seen.source
+
     def _find_running(self, seen: Observation, to: str | None, *, accept_loss: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its target still answers."""
         promotion = seen.metadata.promotion
@@ -176,7 +183,8 @@ class FailoverController:
         target = Address.parse(promotion.to)
         if to is not None and self.topology.resolve(to) != target:
             return None
-        is_lost = seen.poll(target).failed or (target == seen.source and seen.why_not_source())
+        has_lost_data = seen.why_not_source() or seen.why_source_doubted()
+        is_lost = seen.poll(target).failed or (target == seen.source and has_lost_data)
         return None if is_lost else promotion
 
     def _find_finished(self, seen: Observation, to: str | None) -> PromotionResult | None:
@@ -205,6 +213,8 @@ class FailoverController:
 
     def dry_run(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         seen = self.topology.observe_for_promotion()
+        if accept_loss and self._names_doubted_source(seen, to):
+            return _kept_source(seen.source)
         if (finished := self._find_finished(seen, to)) is not None:
             return finished
         target, former = self._choose_candidate(seen, to, accept_loss=accept_loss, dry_run=True), seen.source
@@ -341,6 +351,7 @@ class FailoverController:
     def _reconcile(self, leader_term: LeaderTerm) -> None:
         """Keep the managed servers in their intended state until the term ends or polling is turned off."""
         self._drainer.reset()
+        self.doubts.reset()
         start_at = runtime.monotonic() + self.topology.config.raft.election_timeout  # see rule 2
         while not self.thread.is_over(leader_term) and (left := start_at - runtime.monotonic()) > 0:
             self._sleep(leader_term, left)
@@ -390,7 +401,8 @@ class FailoverController:
         """Return the change that deletes the metadata about servers that Kingbus does not manage, or does not poll."""
         unprotected = {} if self.topology.is_polled else Metadata.protected.to(())
         routes = Metadata.writable.to(None) | Metadata.read_route.to(ReadRoute())
-        return routes | Metadata.promotion.to(None) | Metadata.drained.to(()) | unprotected
+        unwatched = without_lossy_boot(self.topology.metadata, self.topology.source())
+        return routes | Metadata.promotion.to(None) | Metadata.drained.to(()) | unprotected | unwatched
 
     def _run_promotion(self, leader_term: LeaderTerm) -> None:
         promotion = self.topology.metadata.promotion
@@ -424,6 +436,10 @@ class FailoverController:
 
 def _result(target: str, former: str, progress: Progress) -> PromotionResult:
     return PromotionResult(target, former, progress.steps, _paused_seconds(progress), progress.warnings)
+
+
+def _kept_source(source: Address) -> PromotionResult:
+    return PromotionResult(str(source), str(source), [], warnings=[describe_accepted_doubt(source)])
 
 
 def _paused_seconds(progress: Progress) -> float | None:

@@ -14,6 +14,7 @@ from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.suggestions import suggest
 
 
 class SourceAction(Enum):
@@ -39,12 +40,15 @@ def decide_source(seen: Observation) -> SourceDecision:
     if metadata.writable is False and metadata.settings.stopped:
         text = f"applications are not routed to {source} while replication from it is stopped"
         return SourceDecision(problem=f"{text}. If it is still the source, run `kingbus source start`")
+    withdraw = SourceAction.WITHDRAW_ROUTE if is_primary(seen.config, metadata, str(source)) else None
     if text := seen.why_not_source():
-        withdraw = SourceAction.WITHDRAW_ROUTE if is_primary(seen.config, metadata, str(source)) else None
         if is_foreign(seen.state, status) or not seen.poll(source).lost_gtids:  # the reader may yet accept the latter
             return SourceDecision(withdraw, problem=f"{text}. If the source is lost, run `kingbus source promote`")
         action = withdraw if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
         return SourceDecision(action, problem=f"{text}. It is fenced: run `kingbus source promote`")
+    if seen.why_source_doubted():  # new writes would build on the missing rows, and break the replicas that have them
+        action = withdraw if status.access.mode is AccessMode.FENCED else SourceAction.FENCE
+        return SourceDecision(action, problem=describe_doubted_source(seen))
     if status.is_drained:
         return SourceDecision()  # see `failover.drain`
     away = Writable("", away=str(source))
@@ -60,6 +64,15 @@ def decide_source(seen: Observation) -> SourceDecision:
         text = f"{source} was fenced or made read-only outside Kingbus"
         return SourceDecision(problem=f"{text}: undo that, or restart it")
     return SourceDecision(SourceAction.MAKE_WRITABLE)
+
+
+def describe_doubted_source(seen: Observation) -> str:
+    """Return the problem of a source that may have lost rows, with its remedy."""
+    text = f"{seen.why_source_doubted()}. It stays fenced: run `kingbus source promote` to replace it without loss"
+    if seen.promotable():
+        return text
+    keep = suggest("source promote", seen.source, "--accept-loss")
+    return f"{text}, once a candidate is ready. If none can be repaired, keep the source with {keep}"
 
 
 def skipping_replicas(seen: Observation) -> list[str]:

@@ -1,7 +1,11 @@
 """Keeps the log's record of the candidates that may lack rows, and of when each was compared with the source.
 
 A poll shows a replication filter only while it is set, but the rows that it has skipped stay missing. So the leader
-records each sign (`Observation.sign_of_drift`), and only a comparison or a rebuild removes that record.
+records each sign (`Observation.sign_of_drift`), and only a comparison or a rebuild removes that record. The one
+exception is a transaction that has failed, and that this leader then sees applied (`failed_transactions`).
+
+Whether a restart can have lost rows depends on the settings before it. So the log holds the start time of each server
+that runs with such settings, and any leader that finds another start time knows of the risk.
 """
 
 from __future__ import annotations
@@ -12,6 +16,7 @@ from typing import Final
 
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, with_doubt, without_doubt
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.failed_transactions import FailureWatch
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
@@ -26,15 +31,20 @@ _IMPORT_TIMEOUT: Final = 2.0  # seconds
 
 
 class DoubtRecorder:
-    """One thread calls `record_signs` in a loop. Any thread may call `record_comparison`."""
+    """One thread calls `reset`, and then `record_signs` in a loop. Any thread may call `record_comparison`."""
 
     def __init__(self, topology: Topology, ingest: IngestManager) -> None:
         self._topology = topology
         self._ingest = ingest
         self._signs_at: dict[str, float] = {}  # the `LastPoll.at` of the last recorded sign, by identity
+        self._failures = FailureWatch(topology)
+
+    def reset(self) -> None:
+        self._failures.reset()
 
     def record_signs(self, leader_term: LeaderTerm) -> None:
         seen = self._topology.observe()
+        self._failures.follow(leader_term, seen)
         # Each poll counts once, so that one from before a rebuild or a comparison does not renew the doubt.
         signs = {
             endpoint: (poll.status.identity.key, doubt)
@@ -45,12 +55,15 @@ class DoubtRecorder:
         }
 
         def change(old: Metadata) -> Changes:
-            changes = Metadata.lossy_boots.to(lossy_boots(seen)) | without_doubt(old, old.source.identity)
+            changes = Metadata.lossy_boots.to(lossy_boots(seen, old))
+            changes |= Metadata.repeated_gtids.to(_repeated_gtids(seen))
+            changes |= without_doubt(old, old.source.identity)
             for identity, doubt in signs.values():
                 changes |= with_doubt(old | changes, identity, doubt)
             return changes
 
-        if seen.metadata.difference(change(seen.metadata)):
+        metadata = self._topology.metadata
+        if metadata.difference(change(metadata)):
             self._topology.record(leader_term, change)
         for endpoint, (identity, doubt) in signs.items():
             self._signs_at[identity] = seen.poll(endpoint).at
@@ -74,6 +87,8 @@ class DoubtRecorder:
         is_candidate = endpoint not in (None, seen.source) and seen.is_managed
         if not is_candidate and not find_doubt(seen.metadata, identity):  # a retired server keeps its doubt
             raise CommandRejected(f"the leader knows no candidate with the identity {identity}", Rejection.NOT_FOUND)
+        if text := seen.why_source_doubted():
+            raise CommandRejected(f"the comparison says nothing about the candidate: {text}")
         if equal and clears_mark and self._signs_at.get(identity, -math.inf) > started:
             raise CommandRejected(
                 "it could still skip rows during the comparison, for example because of a replication filter. Remove "
@@ -100,12 +115,30 @@ def after_rejoin(old: Metadata, endpoint: Address, identity: str, *, is_rebuilt:
     return changes if is_rebuilt else changes | with_doubt(old, identity, Doubt.SAME_SERVER_ID)
 
 
-def lossy_boots(seen: Observation) -> dict[str, int]:
+def lossy_boots(seen: Observation, old: Metadata) -> dict[str, int]:
     """Return the new value of `Metadata.lossy_boots`. The restart after a drain is no crash."""
-    boots = dict(seen.metadata.lossy_boots)
+    boots = dict(old.lossy_boots)
     for endpoint, poll in seen.polls.items():
-        if (status := poll.status) is not None:
-            boots.pop(str(endpoint), None)
-            if status.has_lossy_flush and endpoint != seen.source and not (status.is_drained or status.unfinished):
-                boots[str(endpoint)] = status.boot
+        is_source = endpoint == seen.source or poll.identity_key == old.source.key  # a switch changes them in turn
+        # The source cannot have a doubt. It keeps its earlier start time, which becomes one when it is replaced.
+        if (status := poll.status) is None or (is_source and seen.has_lossy_restart(endpoint, status)):
+            continue
+        boots.pop(str(endpoint), None)
+        # A source that loses the end of its binlog lacks GTIDs of the log, which every poll shows.
+        is_at_risk = status.has_lossy_flush or not (status.syncs_binlog or is_source)
+        if is_at_risk and not (status.is_drained or status.unfinished):
+            boots[str(endpoint)] = status.boot
     return boots
+
+
+def without_lossy_boot(old: Metadata, server: Address) -> Changes:
+    return Metadata.lossy_boots.to({name: boot for name, boot in old.lossy_boots.items() if name != str(server)})
+
+
+def _repeated_gtids(seen: Observation) -> dict[str, str]:
+    """Return the new value of `Metadata.repeated_gtids`, which keeps a binlog from renewing a doubt that is settled."""
+    repeated = dict(seen.metadata.repeated_gtids)
+    for endpoint, poll in seen.polls.items():
+        if poll.status is not None and poll.status.repeated_gtid:
+            repeated[str(endpoint)] = poll.status.repeated_gtid
+    return repeated

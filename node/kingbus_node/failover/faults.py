@@ -29,7 +29,7 @@ class Kind(Enum):
     REPLACED = auto()  # another server has its address
     CUT_OFF = auto()  # it may be running, but no node can read from it
     STALLED = auto()  # by its disk
-    CRASHING = auto()
+    CRASHING = auto()  # it keeps restarting, or one restart may have lost rows
 
     @property
     def may_recur(self) -> bool:
@@ -85,6 +85,8 @@ def _stalled(seen: Observation) -> Fault | None:
 
 
 def _crashing(seen: Observation) -> Fault | None:
+    if text := seen.why_source_doubted():
+        return Fault(Kind.CRASHING, text, 0.0)
     count = len(seen.recent_restarts())
     return Fault(Kind.CRASHING, f"{seen.source} {describe_restarts(count)}", 0.0) if count >= CRASH_LOOP else None
 

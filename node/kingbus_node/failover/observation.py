@@ -16,7 +16,7 @@ from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filte
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Cause
-from kingbus_node.dbserver.managed.requirements import describe_leftover_channel
+from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, describe_leftover_channel
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.monitor import LastPoll
@@ -125,6 +125,13 @@ class Observation:
         """Whether the reader refuses the source's binlog. A MariaDB that has lost its disk repeats its old GTIDs."""
         return self.reader.cause is Cause.OTHER_HISTORY and self.reader.endpoint == self.source
 
+    def why_source_doubted(self) -> str:
+        """Return why the source may lack rows of commits that succeeded, although it has their GTIDs, or ''."""
+        status = self.poll(self.source).status
+        if status is None or not self.is_managed or not self.has_lossy_restart(self.source, status):
+            return ""
+        return f"{self.source} may have lost rows, because it has restarted while {FLUSH_AT_COMMIT} was not 1"
+
     def why_not_opened(self) -> str:
         """Return why Kingbus does not make the source writable once it is fenced, as after a restart, or ''."""
         status = self.status(self.source)
@@ -183,16 +190,24 @@ class Observation:
         is_copy = upstream is not None or self.was_source(endpoint, status.identity.key)
         if is_copy and isinstance(executed, GtidSet) and self.unlogged_gtids() - executed:
             return Doubt.IMPORT
-        if self.metadata.lossy_boots.get(str(endpoint), status.boot) != status.boot and executed:
+        if self.has_lossy_restart(endpoint, status):
             return Doubt.CRASH
+        if status.repeated_gtid not in ("", self.metadata.repeated_gtids.get(str(endpoint))):
+            return Doubt.REPEATED_TRANSACTION
         if upstream is None:
             return None
         if upstream.has_filters:
             return Doubt.FILTER
         if status.ignores_errors:
             return Doubt.IGNORED_ERRORS
-        # The usual repair skips the transaction. Errant transactions explain the error, and a rewind compares.
-        return Doubt.DATA_ERROR if upstream.has_data_error and not self.errant_gtids(status) else None
+        if not status.has_applier_error or self.errant_gtids(status):
+            return None  # errant transactions explain an error, and a rewind compares. `doubts` notices a skip
+        return Doubt.DATA_ERROR if upstream.has_data_error else Doubt.FAILED_TRANSACTION
+
+    def has_lossy_restart(self, endpoint: Address, status: PolledServer) -> bool:
+        """Return whether a server with data has restarted since the log recorded that it would not survive a crash."""
+        recorded = self.metadata.lossy_boots.get(str(endpoint))
+        return recorded not in (None, status.boot) and bool(status.gtids.executed)
 
     def unlogged_gtids(self) -> GtidSet:
         """Return the GTIDs that a MySQL source has in no binlog. Its last poll shows them before the log does."""

@@ -248,7 +248,8 @@ class PromotionRunner:
         if failed is None:
             return False
         seen = self._topology.observe()
-        return seen.status(failed) is not None and not seen.why_not_source() and not seen.is_stalled
+        has_lost_data = seen.why_not_source() or seen.why_source_doubted()
+        return seen.status(failed) is not None and not has_lost_data and not seen.is_stalled
 
     def _stop_replication(
         self,
@@ -387,7 +388,7 @@ class PromotionRunner:
         """Make `target`, which the metadata names as the source, writable once the cluster acknowledges its commits."""
         with self._topology.connect_for_changes(target) as server:
             seen, status = self._topology.observe_again(leader_term, target, server)
-            if text := seen.why_not_source():  # it has lost its disk since it was named
+            if text := seen.why_not_source() or seen.why_source_doubted():  # it has lost data since it was named
                 raise CommandRejected(f"{text}. To replace it, run `kingbus source promote`")
             with progress.step(Stage.RESET, target):
                 if status.upstream is not None:

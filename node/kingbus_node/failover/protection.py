@@ -35,6 +35,8 @@ UNFINISHED: Final = (
     "and your command was interrupted, run the command again"
 )
 
+_ER_GTID_STRICT_OUT_OF_ORDER: Final = 1950
+
 
 class Reason(StrEnum):
     """The members of `Candidate.reasons` and `Protection.reasons` that code tells apart from the others."""
@@ -43,6 +45,7 @@ class Reason(StrEnum):
     READS_ONLY = "is listed for reads only"
     NOT_POLLED_YET = "the leader has not checked the database servers yet"
     WAS_PROTECTED = "Kingbus has all commits that clients saw before the source failed, so a failover loses none"
+    LAST_SEEN_PROTECTED = "if semi-sync was turned off after the source was last seen, a failover loses later commits"
     DISK_STUCK = "commits are waiting for the source's disk"
     COMMITS_WAIT = "commits are waiting on the source for an acknowledgement"
 
@@ -203,12 +206,28 @@ def _replication_problems(endpoint: Address, status: PolledServer, state: LogSta
             f"replicates from {upstream.host}:{upstream.port}, which is not this cluster: point it at the cluster "
             f"with {suggest('source rejoin', endpoint)}"
         )
-    if is_repointing(endpoint, state) and (upstream.problem or status.stopping):
+    if upstream.applier_error:
+        yield _describe_applier_error(endpoint, status, upstream, state)
+    elif is_repointing(endpoint, state) and (upstream.problem or status.stopping):
         yield from filter(None, (upstream.lasting_problem, Reason.REPOINTING))
     elif status.stopping and upstream.problem:
         yield from filter(None, (upstream.lasting_problem, f"is not ready: {status.stopping}"))
     elif upstream.problem:
         yield upstream.problem
+
+
+def _describe_applier_error(endpoint: Address, status: PolledServer, upstream: Upstream, state: LogState) -> str:
+    """Return the problem of a replica whose applier has stopped with an error, and a remedy that skips nothing."""
+    rebuild = suggest("source rejoin", endpoint, "--rebuild")
+    if compare(status.gtids, state).errant():
+        remedy = f"Undo its errant transactions with {suggest('source rejoin', endpoint, '--rewind')}"
+    elif upstream.applier_error == _ER_GTID_STRICT_OUT_OF_ORDER:  # it crashed between DDL and storing its position
+        remedy = f"To continue after its last transaction, run {suggest('source rejoin', endpoint)}"
+    elif upstream.has_data_error:
+        remedy = f"It differs from the source, or has lost temporary tables in a restart: run {rebuild}"
+    else:
+        remedy = f"Remove the cause and run START REPLICA there, or else run {rebuild}"
+    return f"has stopped replicating at error {upstream.applier_error}. {remedy}. The error is: {upstream.problem}"
 
 
 def is_repointing(endpoint: Address, state: LogState) -> bool:

@@ -157,6 +157,8 @@ class ReadRoute:
 
     term: int = 0  # whose leader has confirmed them. A leader of an earlier release lets them go stale
     servers: Mapping[str, ReadServer] = field(default_factory=dict)
+    # Those of `servers` that keep their sessions but get no new ones: see `failover.read_capacity`.
+    full: Sequence[str] = field(default=(), metadata={"sparse": True})
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,8 +339,9 @@ class Metadata(Mapping[str, Json]):
     drained: Key[Sequence[str]] = Key("drained", ())  # as the source. If replaced, it rejoins once its drain has ended
     boots: Key[Mapping[str, Boot]] = Key("unproven_boots", {})
     exact_boots: Key[Mapping[str, Boot]] = Key("exact_boots", {})
-    # The start time of each candidate that does not flush its commits, so that a crash can lose rows but keep GTIDs.
+    # The start time of each server whose rows and GTIDs a crash could put out of step: see `failover.doubts`.
     lossy_boots: Key[Mapping[str, int]] = Key("lossy_boots", {})
+    repeated_gtids: Key[Mapping[str, str]] = Key("repeated_gtids", {})  # the last that left a doubt on each server
     comparisons: Key[Mapping[str, LastComparison]] = Key("comparisons", {})
     channels: Key[Mapping[str, StoredChannel]] = Key("upstreams", {})  # of each server that has been a replica
     last_account: Key[StoredAccount | None] = Key("upstream", None)  # of any candidate

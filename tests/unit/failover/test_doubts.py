@@ -47,7 +47,7 @@ KNOWN = PROTECTED | Metadata.source.to(StoredSource(identity=f"uuid:{UUID1}"))
 DOUBTED = KNOWN | with_doubt(Metadata(), CANDIDATE, Doubt.FILTER)
 IMPORTED = GtidSet.parse(f"{UUID3}:1-3")
 FILTERING = replica_status(upstream=replace(UPSTREAM, has_filters=True))
-BROKEN = replace(UPSTREAM, has_data_error=True)
+BROKEN = replace(UPSTREAM, applier_error=1062)
 LOSSY = replica_status(has_lossy_flush=True)
 DEAD = LastPoll(source_status(), error="refused", age=200)
 FAILING = {"mode": "automatic", "reader": RECONNECTING, "outage": GONE}
@@ -130,7 +130,7 @@ def test_filtered_dump_replaces_a_doubt_and_no_comparison_clears_it():
 
 def test_stored_doubts_keep_their_names():
     stored = ["a replication filter", "ignored errors", "a replication error", "a crash"]
-    stored += ["the same server_id", "an import", "a difference"]
+    stored += ["the same server_id", "an import", "a difference", "a failed transaction", "a repeated transaction"]
     found = [find_doubt(Metadata({"filtered_replicas": [[UUID2, f"({name})"]]}), CANDIDATE) for name in stored]
     assert found == list(Doubt)
 

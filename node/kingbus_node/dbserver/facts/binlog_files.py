@@ -6,8 +6,10 @@ SHOW MASTER STATUS, even past max_statement_time. A short dump still works then.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.gtid import GtidSet
@@ -19,6 +21,9 @@ from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.queries import Queries
 
+_LISTED_GTID: Final = re.compile(r"GTID(?:_NEXT= ')?\s*([-:\w]+)")
+"""Matches MySQL's ``SET @@SESSION.GTID_NEXT= 'uuid:5'`` and MariaDB's ``BEGIN GTID 0-1-5``."""
+
 
 @dataclass(frozen=True, slots=True)
 class ListedEvent:
@@ -26,6 +31,13 @@ class ListedEvent:
 
     type: str
     info: str
+    server_id: int  # of the server that first wrote it
+
+    @property
+    def gtid(self) -> str:
+        """The GTID of an event that begins a transaction; '' for any other."""
+        found = _LISTED_GTID.search(self.info) if self.type == "Gtid" else None
+        return "" if found is None else found[1]
 
 
 def read_binlog_end(server: Queries) -> FilePosition:
@@ -59,7 +71,7 @@ def read_listed_events(server: Queries, file: str, limit: int, offset: int | Non
     """Return the first events of a file, or those from `offset`."""
     start = "" if offset is None else f" FROM {offset}"
     rows = server.table(f"SHOW BINLOG EVENTS IN {quote(file)}{start} LIMIT {limit}")
-    return [ListedEvent(row["Event_type"] or "", row["Info"] or "") for row in rows]
+    return [ListedEvent(row["Event_type"] or "", row["Info"] or "", int(row["Server_id"] or 0)) for row in rows]
 
 
 def read_gtid_position(server: Queries, file: str, offset: int) -> MariadbState | None:

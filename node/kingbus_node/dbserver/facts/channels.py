@@ -29,8 +29,8 @@ TABLE_FILTERS: Final = (
     *("Wild_Do_Table", "Wild_Ignore_Table", "Rewrite_DB"),
 )
 """The filters that go by names. A new channel gets them from the server's options."""
-FILTERS: Final = (*TABLE_FILTERS, "Ignore_Server_Ids", "Do_Domain_Ids", "Ignore_Domain_Ids")
-"""Every setting with which a replica leaves out changes of its source."""
+_FILTER_PREFIX: Final = "Replicate_"
+"""Begins the name of every column that shows a filter, also of one that a later server version adds."""
 
 _TLS_FILES: Final = {
     "SSL_CA": "Master_SSL_CA_File",
@@ -96,7 +96,7 @@ class ChannelStatus:
     receiver_error: ThreadError = ThreadError()  # noqa: RUF009
     applier_error: ThreadError = ThreadError()  # noqa: RUF009
     delay: int = 0  # seconds
-    filters: Mapping[str, str] = field(default_factory=dict)  # those of `FILTERS` that are set, but not the next
+    filters: Mapping[str, str] = field(default_factory=dict)  # those that are set, such as Do_DB, but not the next
     ignored_provider_tables: tuple[str, ...] = ()  # patterns, from the filters that keep out nothing else
     options: Options = field(default_factory=dict)  # how it retries, and its TLS files and the like
 
@@ -146,7 +146,11 @@ def _parse(dialect: Dialect, shown: Mapping[str, str | None]) -> ChannelStatus:
     def number(column: str) -> int:
         return int(row.get(column) or 0)
 
-    filters = {name: value for name in FILTERS if (value := row.get(f"Replicate_{name}"))}
+    filters = {
+        name.removeprefix(_FILTER_PREFIX): value
+        for name, value in row.items()
+        if value and name.startswith(_FILTER_PREFIX)
+    }
     return ChannelStatus(
         name=row.get("Channel_Name") or row.get("Connection_name", ""),
         address=Address(row["Master_Host"], number("Master_Port")),

@@ -25,13 +25,14 @@ from kingbus_node.dbserver.managed.cluster_sessions import (
     describe_other_readers,
     describe_running_stop,
 )
+from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
     FLUSH_AT_COMMIT,
     JUDGED_VARIABLES,
     LOSSY_FLUSH,
-    ignores_errors,
     promotion_blockers,
     refuse_member,
+    unsafe_applier_settings,
 )
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream, retries_briefly, upstream_of
@@ -58,7 +59,12 @@ _POLLED_VARIABLES: Final = (
 
 
 def poll_server(
-    server: Queries, cluster: ClusterIdentity, origin_reader: OriginReader, *, is_routine: bool
+    server: Queries,
+    cluster: ClusterIdentity,
+    origin_reader: OriginReader,
+    repeat_reader: RepeatReader | None = None,
+    *,
+    is_routine: bool,
 ) -> PolledServer:
     """Read a server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
     dialect = server.dialect
@@ -80,6 +86,8 @@ def poll_server(
     disabled_events = _disabled_events(server)
     # Read the GTIDs after the other state, so that they include every commit made before the semi-sync state was read.
     gtids = read_gtids(server)
+    # With semi-sync on, a waiting commit could block the statements that list binlogs.
+    may_repeat = dialect.is_mariadb and upstream is not None and not semi_sync.is_enabled
     return PolledServer(
         dialect=dialect,
         identity=ServerIdentity.of(variables),
@@ -92,10 +100,13 @@ def poll_server(
         starts_fenced=starts_fenced,
         scheduler_on=variables.get("event_scheduler", "ON") == "ON",
         disabled_events=disabled_events,
-        is_full=int(status["threads_connected"]) >= int(variables["max_connections"]),
+        connections=int(status["threads_connected"]),
+        max_connections=int(variables["max_connections"]),
         purged=read_gtid_purged(server),
-        ignores_errors=ignores_errors(variables),
+        ignores_errors=bool(unsafe_applier_settings(variables)),
         has_lossy_flush=variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH,
+        syncs_binlog=variables.get("sync_binlog") == "1",
+        repeated_gtid=(repeat_reader or RepeatReader()).read(server, boot, gtids) if may_repeat else "",
         prepared_xa=_prepared_xa(server) if channels and access.is_fenced and not dialect.is_mariadb else None,
         blockers=blockers,
         other_readers=other_readers,

@@ -21,11 +21,24 @@ FLUSH_AT_COMMIT: Final = "innodb_flush_log_at_trx_commit"
 LOSSY_FLUSH: Final = ("0", "2")
 """With these values a crash loses transactions that the binlog keeps, which hides the loss."""
 NOT_DURABLE: Final = f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {FLUSH_AT_COMMIT} = 1, also in my.cnf"
+UNSYNCED_BINLOG: Final = (
+    "does not sync its binlog at each commit. After a crash it may need a comparison or a rebuild, and a hung disk can "
+    "go unnoticed: SET GLOBAL sync_binlog = 1, also in my.cnf"
+)
 OPTIONAL_GRANT: Final = "SELECT ON performance_schema.*"
 """Lets the admin account on MySQL name the session that holds a lock, and read all settings of a replica."""
 SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
 SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
-JUDGED_VARIABLES: Final = ("replica_skip_errors", "replica_exec_mode", FLUSH_AT_COMMIT)
+_SAFE_APPLIER_SETTINGS: Final = {
+    "replica_skip_errors": ("OFF", ""),
+    "replica_exec_mode": ("STRICT",),
+    "replica_type_conversions": ("", "ALL_NON_LOSSY", "ALL_SIGNED", "ALL_UNSIGNED", "ERROR_IF_MISSING_FIELD"),
+    "sql_replica_skip_counter": ("0",),
+    "replicate_events_marked_for_skip": ("REPLICATE",),
+    "replica_run_triggers_for_rbr": ("NO", "YES", "LOGGING"),  # the last two run none that the source has run
+}
+"""The values with which a replica applies each change as it is, or else stops. The first one is the default."""
+JUDGED_VARIABLES: Final = (*_SAFE_APPLIER_SETTINGS, FLUSH_AT_COMMIT, "sync_binlog")
 """The variables that a poll judges, besides `Dialect.required_for_failover`."""
 _INSTALL_SEMI_SYNC: Final = f"INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME '{SEMI_SYNC_LIBRARY}'"
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
@@ -94,13 +107,21 @@ def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSy
     if missing := admin.missing(dialect.admin_privileges):
         # In the binlog, it would be errant on a candidate, and could stop replicas of other versions.
         yield f"lacks privileges for the admin account. Run there with sql_log_bin = 0: {admin.statement(missing)}"
-    if ignores_errors(variables):
-        yield "ignores replication errors: check slave_skip_errors and replica_exec_mode"
+    for name in unsafe_applier_settings(variables):
+        default = _SAFE_APPLIER_SETTINGS[name][0] or "''"
+        yield (
+            f"can skip or alter replicated changes, because {variables.own_name(name)} is {variables[name]}: "
+            f"set it to {default}"
+        )
 
 
-def ignores_errors(variables: Variables) -> bool:
-    """Return whether a server, as a replica, goes on after a change that it could not apply."""
-    return variables.get("replica_skip_errors", "OFF") != "OFF" or variables.get("replica_exec_mode") == "IDEMPOTENT"
+def unsafe_applier_settings(variables: Variables) -> list[str]:
+    """Return the names of the settings with which a replica may end up with other rows, and not stop with an error."""
+    return [
+        name
+        for name, safe in _SAFE_APPLIER_SETTINGS.items()
+        if name in variables and not set(variables[name].split(",")).issubset(safe)
+    ]
 
 
 def describe_leftover_channel(dialect: Dialect, name: str, address: object) -> str:

@@ -51,14 +51,17 @@ class PolledServer:
     uptime: int  # seconds
     scheduler_on: bool  # the event scheduler is on
     disabled_events: tuple[str, ...] | None  # the scheduled events that are not enabled; None if they cannot be listed
-    is_full: bool  # it has reached max_connections
+    connections: int  # Threads_connected
+    max_connections: int
     unfinished: bool  # see `has_unfinished_work`
     is_drained: bool  # an administrator is about to stop it: see `facts.drain`
     is_held: bool  # see `is_held_by_command`
     marks: tuple[Mark, ...]  # why its data cannot be trusted; the graver one first
     purged: GtidSet | None  # MySQL's gtid_purged, which an imported dump adds to
-    ignores_errors: bool  # see `requirements.ignores_errors`
+    ignores_errors: bool  # see `requirements.unsafe_applier_settings`
     has_lossy_flush: bool  # see `LOSSY_FLUSH`
+    syncs_binlog: bool  # at each commit
+    repeated_gtid: str  # a transaction that it has applied twice, or '': see `repeated_transactions`
     prepared_xa: frozenset[str] | None  # InnoDB's ids of its prepared XA branches; None unless a fenced MySQL replica
     blockers: tuple[str, ...]  # why it cannot be the source; includes `binlog_filters`
     other_readers: tuple[str, ...]  # a message about other readers of its binlog, if there are any
@@ -71,6 +74,14 @@ class PolledServer:
     def commits_waiting(self) -> bool:
         """Whether commits are waiting for an acknowledgement."""
         return self.semi_sync.waiting > 0
+
+    @property
+    def has_applier_error(self) -> bool:
+        return self.upstream is not None and self.upstream.applier_error != 0
+
+    @property
+    def is_full(self) -> bool:
+        return self.connections >= self.max_connections
 
     @property
     def out_of_connections(self) -> bool:

@@ -16,8 +16,10 @@ STOPPED: Final = "has stopped replicating: check SHOW REPLICA STATUS there, and 
 _SHORT_RETRIES: Final = 30
 """Seconds. A receiver that retries for less than this may give up before Kingbus has repointed it."""
 
-_DATA_ERRORS: Final = (1007, 1008, 1032, 1049, 1050, 1051, 1054, 1060, 1061, 1062, 1091, 1146, 1451, 1452)
-"""The applier's errors for a missing or duplicate database, table, column, index or row."""
+_MISMATCH_ERRORS: Final = (1007, 1008, 1032, 1049, 1050, 1051, 1054, 1060, 1061, 1062, 1091, 1146, 1451, 1452)
+"""The applier's errors for a missing or duplicate database, table, column, index or row. Every error leaves a doubt.
+These also prove that the server differed, so their doubt stays even if the transaction is applied later.
+"""
 
 
 class Receiver(Enum):
@@ -48,11 +50,16 @@ class Upstream:
     options: Options = field(default_factory=dict)  # how it retries, and its TLS files and the like
     name: str = ""  # of the channel
     has_filters: bool = False  # on any channel
-    has_data_error: bool = False  # an applier has stopped at a change that does not match the server's data
+    applier_error: int = 0  # the code of the error at which an applier has stopped
 
     @property
     def address(self) -> Address:
         return Address(self.host, self.port)
+
+    @property
+    def has_data_error(self) -> bool:
+        """Whether an applier has stopped at a change that does not match the server's data."""
+        return self.applier_error in _MISMATCH_ERRORS
 
 
 def retries_briefly(options: Options) -> bool:
@@ -81,7 +88,7 @@ def upstream_of(channels: Sequence[ChannelStatus], options: Options, *, has_list
         options=options,
         name=first.name,
         has_filters=any(channel.filters for channel in channels),
-        has_data_error=any(channel.applier_error.code in _DATA_ERRORS for channel in channels),
+        applier_error=max((channel.applier_error.code for channel in channels if not channel.applying), default=0),
     )
 
 
@@ -106,7 +113,7 @@ def _problems(channels: Sequence[ChannelStatus]) -> Iterable[tuple[str, bool]]:
             yield channel.receiver_error.text, False
         if channel.applier_error.text:
             yield channel.applier_error.text, True
-        if not (channel.receiving and channel.applying):
+        elif not (channel.receiving and channel.applying):
             yield STOPPED, False
         if channel.delay:
             yield f"is a delayed replica (SQL_Delay is {channel.delay} s)", True

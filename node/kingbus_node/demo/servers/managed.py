@@ -24,7 +24,7 @@ ADMIN_USER = "kingbus_admin"
 ADMIN_PASSWORD = "secret"
 
 _TIMEOUT = 120.0
-_DURABLE: Options = {FLUSH_AT_COMMIT.replace("_", "-"): 1}
+_DURABLE: Options = {FLUSH_AT_COMMIT.replace("_", "-"): 1, "sync-binlog": 1}
 
 START_FENCED: Mapping[Flavor, Options] = {
     Flavor.MYSQL: {"plugin-load-add": "semisync_source.so", **_DURABLE},
