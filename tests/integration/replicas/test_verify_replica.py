@@ -8,6 +8,7 @@ import random
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pymysql
@@ -25,6 +26,7 @@ from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.fingerprints.tables import Table
 from kingbus_node.dbserver.markers import Mark, read_marks
 from kingbus_node.dbserver.write_hold import WriteHolder, row_lock, table_lock
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
@@ -367,6 +369,29 @@ def test_account_without_lock_tables_finds_a_difference(shop, monkeypatch):
         assert (shop.source.sql("SHOW BINARY LOGS"), shop.replica.sql("SHOW BINARY LOGS")) == before
     assert verdict.outcome is Outcome.DIFFERENT
     assert [(str(one.name), one.ranges) for one in verdict.differences] == [("shop.orders", ("id = 950",))]
+
+
+def test_long_read_gives_way_to_a_session_that_waits_for_its_table(shop, monkeypatch):
+    is_reading = threading.Event()
+
+    def read_slowly(table, server, keys):
+        server.query(f"SELECT COUNT(*) FROM {table.selection(keys)}")
+        if int(server.value("SELECT @@port")) == shop.source.port:
+            is_reading.set()
+        server.query("SELECT SLEEP(60)")
+
+    def lock_table():
+        assert is_reading.wait(60)
+        shop.source.sql("SET lock_wait_timeout = 30", "LOCK TABLES shop.keyless WRITE")
+
+    monkeypatch.setattr(Table, "read_sum", read_slowly)
+    monkeypatch.setattr("kingbus_node.jobs.copies.verify.servers.MAX_BLOCKING_TIME", 0.5)
+    with ThreadPoolExecutor(1) as thread:
+        waiter = thread.submit(lock_table)
+        result = shop.verify("--table", "shop.keyless")
+        waiter.result()
+    assert result["result"] == "incomplete"
+    assert "(LOCK TABLES shop.keyless WRITE) on the table `shop`.`keyless`" in result["error"]
 
 
 def test_writes_that_the_source_lacks_end_the_comparison(shop, monkeypatch):

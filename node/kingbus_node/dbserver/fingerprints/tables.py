@@ -106,12 +106,16 @@ class Table:
         self._sum = sum_of_rows(columns, exact_json=exact_json)
 
     @property
+    def full_name(self) -> str:
+        return _sql(self.name)
+
+    @property
     def key_digest(self) -> str:
         return self.key.digest if self.key else ""
 
     def start(self, keys: KeyRange) -> Future[RowSum]:
         """Start to sum up a range."""
-        return self._snapshot.start(lambda server: self.read_sum(server, keys), _sql(self.name))
+        return self._snapshot.start(lambda server: self.read_sum(server, keys), self.full_name)
 
     def read_sum(self, server: Queries, keys: KeyRange) -> RowSum:
         """Sum up a range in any neutral session, on a server where the table has these columns and this key."""
@@ -130,7 +134,7 @@ class Table:
         """Return the key of a range's row, or None if it has too few rows."""
         assert self.key is not None
         sql = f"SELECT {self.key.selected} FROM {self.rows_in(keys)} ORDER BY {self.key.order} LIMIT {offset}, 1"
-        rows: Sequence[Row] = self.wait(self._snapshot.start(lambda server: server.query(sql), _sql(self.name)))
+        rows: Sequence[Row] = self.wait(self._snapshot.start(lambda server: server.query(sql), self.full_name))
         return tuple(map(str, rows[0])) if rows else None
 
     def start_chunks(self, within: KeyRange = WHOLE_TABLE, rows: int = 0) -> Iterator[StartedChunk]:

@@ -1,4 +1,4 @@
-"""Stops a dump or a clone that keeps another session waiting for too long, and names that session.
+"""Stops a dump, a clone or a comparison that keeps another session waiting for too long, and names that session.
 
 MySQL shows in the process list who waits for a clone. Nothing like that exists for a dump on every server and for every
 account. But a request that waits for the dump's lock on a table also blocks new readers, so the guard tries to read the
@@ -75,6 +75,8 @@ class CloneGuard:
 class DumpGuard(Background):
     """Kills a dump's sessions if they block others. It has a thread, because the dump may be stuck in its output."""
 
+    _kept_share = _KEPT_SHARE
+
     def __init__(
         self,
         connect: Callable[[], ServerConnection],
@@ -145,27 +147,40 @@ class DumpGuard(Background):
         blocked = _find_blocked(server, tables & self._since.keys()) or _find_blocked(server, tables)
         earlier, self._since = self._since, {table: self._since.get(table, began) for table in blocked}
         for table in earlier.keys() & blocked:
-            limit = self._limit * _KEPT_SHARE if table in kept else self._limit
+            limit = self._limit * self._kept_share if table in kept else self._limit
             if time.monotonic() - earlier[table] >= limit:
-                self._error = self._explain(server, table, waiters, limit, is_kept=table in kept)
+                self._error = self._explain(server, _describe_wait(table, waiters), limit, is_kept=table in kept)
                 for one in own.values():
                     with contextlib.suppress(QueryError):  # it has just ended
                         server.query(f"KILL {one.id}")
                 return
 
-    def _explain(
-        self, server: Queries, table: str, waiters: Sequence[ServerSession], limit: float, *, is_kept: bool
-    ) -> ContentionError:
-        name = table.rpartition("`.`")[2][:-1].lower()
-        # The others queue behind the first. It may use the table without naming it, as DROP DATABASE does.
-        first = max(waiters, key=lambda one: (name in one.statement.lower(), one.seconds), default=None)
+    def _explain(self, server: Queries, blocked: str, limit: float, *, is_kept: bool) -> ContentionError:
         advice = _ADVICE
         if is_kept:
             advice += f". {kept_locks_advice(server.dialect.skip_binlog_privilege, self._grants)}"
         elif not self._grants.has("PROCESS"):
             advice += ". With the PROCESS privilege, this message would name the session"
-        blocked = f"{'another session' if first is None else _describe(first)} on the table {table}"
         return _gave_way(f"the dump of {self._address}", blocked, limit, advice)
+
+
+class ComparisonGuard(DumpGuard):
+    """Kills a comparison's session if it blocks others, as it can while it reads a large table without a key."""
+
+    _kept_share = 1.0  # a comparison renews its snapshot often, which releases the locks
+
+    def _explain(self, server: Queries, blocked: str, limit: float, *, is_kept: bool) -> ContentionError:
+        advice = "Try again when that statement has finished"
+        if is_kept:
+            advice += f". With {server.dialect.skip_binlog_privilege}, a comparison locks only the table that it reads"
+        return _gave_way(f"the comparison on {self._address}", blocked, limit, advice)
+
+
+def _describe_wait(table: str, waiters: Sequence[ServerSession]) -> str:
+    name = table.rpartition("`.`")[2][:-1].lower()
+    # The others queue behind the first. It may use the table without naming it, as DROP DATABASE does.
+    first = max(waiters, key=lambda one: (name in one.statement.lower(), one.seconds), default=None)
+    return f"{'another session' if first is None else _describe(first)} on the table {table}"
 
 
 def kept_locks_advice(privilege: str, grants: Grants) -> str:

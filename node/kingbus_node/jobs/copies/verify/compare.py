@@ -57,7 +57,10 @@ def compare_servers(
         writer = expected if against is None else Server(source, Job.VERIFY, cleanup)
         _check_comparable(actual, expected, writer)
         servers = Servers(cleanup, writer, (expected, actual), observer, log=log, patience=patience, on_wait=on_wait)
-        return _Comparison(servers, scope).run()
+        try:
+            return _Comparison(servers, scope).run()
+        finally:
+            servers.check_guards()  # its error explains a lost connection, and voids any verdict
 
 
 def _check_comparable(actual: Server, expected: Server, source: Server) -> None:

@@ -32,7 +32,7 @@ from kingbus_node.dbserver.fingerprints.model import (
 from kingbus_node.dbserver.fingerprints.tables import CHUNK_ROWS, Catalog, Table
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.dbserver.write_hold import TIME_LIMIT_ERRORS, Hold, row_lock, table_lock, time_limit
-from kingbus_node.jobs.copies.verify.servers import Servers
+from kingbus_node.jobs.copies.verify.servers import Servers, Side
 from kingbus_node.jobs.copies.verify.survey import SuspectRows
 from kingbus_node.jobs.copies.verify.verdict import Finding, Uncompared
 
@@ -173,7 +173,7 @@ class RowCheck:
                 return False
             self._servers.begin()
         try:
-            started = [side.snapshot.start(partial(self._sum, pieces, None)) for side in self._servers.sides]
+            started = [self._start_sum(side, pieces) for side in self._servers.sides]
             pairs = self._pairs(pieces, started)
         except QueryError as error:
             if error.code not in TIME_LIMIT_ERRORS or not self._key or first.rows <= _FEW_ROWS:
@@ -241,14 +241,10 @@ class RowCheck:
         if self._has_snapshots:
             opened = [threading.Event() for _ in self._servers.sides]
             started = [
-                side.snapshot.start(partial(self._sum, pieces, event))
-                for side, event in zip(self._servers.sides, opened, strict=True)
+                self._start_sum(side, pieces, event) for side, event in zip(self._servers.sides, opened, strict=True)
             ]
             return started if all(event.wait(hold.deadline - time.monotonic()) for event in opened) else None
-        started = [
-            _Sums() if side.is_source else side.snapshot.start(partial(self._sum, pieces, None))
-            for side in self._servers.sides
-        ]
+        started = [_Sums() if side.is_source else self._start_sum(side, pieces) for side in self._servers.sides]
         try:
             for side, sums in zip(self._servers.sides, started, strict=True):
                 if side.is_source:
@@ -256,6 +252,9 @@ class RowCheck:
         except ServerError:
             return None
         return None if futures.wait(started, hold.deadline - time.monotonic()).not_done else started
+
+    def _start_sum(self, side: Side, pieces: Sequence[_Piece], opened: threading.Event | None = None) -> _Sums:
+        return side.snapshot.start(partial(self._sum, pieces, opened), self._original.full_name)
 
     def _sum(self, pieces: Sequence[_Piece], opened: threading.Event | None, server: Queries) -> list[RowSum]:
         if opened is not None:

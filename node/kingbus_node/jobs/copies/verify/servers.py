@@ -27,6 +27,8 @@ from kingbus_node.dbserver.facts.variables import read_variable
 from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.same_server import check_identity
 from kingbus_node.dbserver.write_hold import Hold, WriteHolder
+from kingbus_node.jobs.copies.blocking import ComparisonGuard
+from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.source_binlog import other_history, served_position
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
@@ -90,13 +92,26 @@ class Servers:
             read_variable(source.session, "gtid_mode") != GTIDS_ON
         )
         self.holder = cleanup.enter_context(closing(WriteHolder(source.connect)))
+        self._guards: list[ComparisonGuard] = []
         self.sides = [self._open_side(server, cleanup) for server in compared]
         self.expected, self.actual = self.sides
 
     def _open_side(self, server: Server, cleanup: ExitStack) -> Side:
         snapshot = cleanup.enter_context(Snapshot(server.connect, tick=lambda *_: self.tick()))
-        keeps_locks = any(held.keeps_locks for held in snapshot.held.values())
+        sessions = list(snapshot.held.values())
+        guard = ComparisonGuard(
+            server.connect, server.address, server.session.grants, sessions, MAX_BLOCKING_TIME, stays_connected=True
+        )
+        guard.start()
+        cleanup.callback(guard.stop)
+        self._guards.append(guard)
+        keeps_locks = any(held.keeps_locks for held in sessions)
         return Side(server, snapshot, server.identity.key == self.source.identity.key, keeps_locks)
+
+    def check_guards(self) -> None:
+        """Raise ContentionError if a snapshot was killed because it blocked another session."""
+        for guard in self._guards:
+            guard.check()
 
     def pause(self, seconds: float) -> None:
         """Give up the snapshots, so that they hold up no DDL, and wait."""
@@ -108,6 +123,7 @@ class Servers:
     def tick(self, seconds: float = 0.0) -> None:
         """Wait for `seconds`, let the user interrupt the command, and keep the sessions alive."""
         self.observer.check_interrupt(seconds)
+        self.check_guards()
         self._on_wait()
         for server in self._all:
             server.session.keep_alive()

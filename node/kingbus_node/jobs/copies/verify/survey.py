@@ -18,7 +18,7 @@ from kingbus_node.dbserver.fingerprints.take import read_other_objects
 from kingbus_node.jobs.copies.verify.servers import Servers
 
 _SNAPSHOT_LIFETIME: Final = 30.0  # seconds. While a snapshot is open, its server cannot purge old row versions
-_LOCKING_LIFETIME: Final = 0.5  # the same for one on the source that `keeps_locks`: writers queue behind waiting DDL
+_LOCKING_LIFETIME: Final = 0.5  # the same for one that `keeps_locks`: other sessions queue behind waiting DDL
 _LISTING_ATTEMPTS: Final = 10
 
 _T = TypeVar("_T")
@@ -71,7 +71,7 @@ class Survey:
         self._servers, self._scope = servers, scope
         self._findings = Findings(*(side.snapshot.dialect for side in servers.sides))
         self._begun = 0.0
-        is_locking = any(side.is_source and side.keeps_locks for side in servers.sides)
+        is_locking = any(side.keeps_locks for side in servers.sides)
         self._lifetime = _LOCKING_LIFETIME if is_locking else _SNAPSHOT_LIFETIME
         self.suspect_rows: dict[ObjectName, SuspectRows] = {}
         self.unreadable: list[ObjectName] = []
