@@ -218,7 +218,9 @@ def _replication_problems(endpoint: Address, status: PolledServer, state: LogSta
 
 def _describe_applier_error(endpoint: Address, status: PolledServer, upstream: Upstream, state: LogState) -> str:
     """Return the problem of a replica whose applier has stopped with an error, and a remedy that skips nothing."""
-    rebuild = suggest("source rejoin", endpoint, "--rebuild")
+    source = state.metadata.known_sources.get(str(state.metadata.source.server_id))
+    donor = () if source is None else ("--from", source.address)  # there may be no backup
+    rebuild = suggest("source rejoin", endpoint, "--rebuild", *donor)
     if compare(status.gtids, state).errant():
         remedy = f"Undo its errant transactions with {suggest('source rejoin', endpoint, '--rewind')}"
     elif upstream.applier_error == _ER_GTID_STRICT_OUT_OF_ORDER:  # it crashed between DDL and storing its position

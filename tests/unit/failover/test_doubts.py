@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from unit.failover.leader import Leader
@@ -13,6 +14,7 @@ from unit.failover.observations import (
     DB3,
     FENCED,
     GONE,
+    MARIADB,
     MYSQL,
     PROTECTED,
     RECONNECTING,
@@ -26,14 +28,18 @@ from unit.failover.observations import (
     source_status,
 )
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filtered, with_doubt, with_filtered
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.dbserver.managed.requirements import unsafe_applier_settings
 from kingbus_node.failover.applied_lag import AppliedLag
-from kingbus_node.failover.decisions import decide_source, requested_target
-from kingbus_node.failover.doubts import DoubtRecorder
+from kingbus_node.failover.decisions import SourceAction, decide_source, requested_target
+from kingbus_node.failover.doubts import DoubtRecorder, lossy_boots
 from kingbus_node.failover.drain import drain_target
 from kingbus_node.failover.faults import automatic_target
 from kingbus_node.failover.monitor import LastPoll
@@ -53,9 +59,17 @@ DEAD = LastPoll(source_status(), error="refused", age=200)
 FAILING = {"mode": "automatic", "reader": RECONNECTING, "outage": GONE}
 
 
-def after_polls(*statuses, metadata=KNOWN, source=None):
+def binlog_with(next_event):
+    """Return a server whose binlog continues with this server_id and text of a GTID event, if one is given."""
+    end = {"File": "binlog.000001", "Position": "500", "Binlog_Do_DB": "", "Binlog_Ignore_DB": ""}
+    events = [{"Event_type": "Gtid", "Server_id": next_event[0], "Info": next_event[1]}] if next_event else []
+    return SimpleNamespace(dialect=MYSQL.dialect, table=lambda sql: events if "EVENTS" in sql else [end])
+
+
+def after_polls(*statuses, metadata=KNOWN, source=None, next_event=None, **settings):
     """Return a leader that has seen the candidate in these states, and its recorder."""
-    leader = Leader({DB1: source or source_status()}, metadata=metadata)
+    leader = Leader({DB1: source or source_status()}, metadata=metadata, **settings)
+    leader.server.queries = binlog_with(next_event)
     leader.ingest.ask_source = lambda *_: leader.record(leader.term, Metadata.unlogged.to(str(IMPORTED)))
     recorder = DoubtRecorder(leader, leader.ingest)
     for status in statuses:
@@ -71,6 +85,8 @@ def after_polls(*statuses, metadata=KNOWN, source=None):
         ([replica_status(ignores_errors=True)], Doubt.IGNORED_ERRORS),
         ([replica_status(upstream=BROKEN)], Doubt.DATA_ERROR),
         ([replace(LOSSY, boot=5)], Doubt.CRASH),
+        ([replica_status(syncs_binlog=False, boot=5)], Doubt.CRASH),
+        ([replica_status(repeated_gtid="0-1-5")], Doubt.REPEATED_TRANSACTION),
         ([LOSSY], None),
         ([replace(LOSSY, boot=5), replace(LOSSY, boot=5, is_drained=True)], None),
         ([replica_status(boot=5)], None),
@@ -91,6 +107,123 @@ def test_import_marks_only_a_candidate_that_was_seen_without_it(evidence):
     complete = replica_status(gtids=ServerGtids(gtids(10) | IMPORTED))
     assert find_doubt(after_polls(complete, **evidence)[0].metadata, CANDIDATE) is None
     assert find_doubt(after_polls(replica_status(), complete, **evidence)[0].metadata, CANDIDATE) is Doubt.IMPORT
+
+
+def failed_at(number, code):
+    """Return a MySQL replica whose applier has stopped at this transaction."""
+    error = f"Worker 1 failed executing transaction '{UUID1}:{number}'"
+    return replica_status(number - 1, upstream=replace(UPSTREAM, applier_error=code, error=error, problem=error))
+
+
+APPLIED = (1, f"SET @@SESSION.GTID_NEXT= '{UUID1}:9'")
+SKIPPED = (2, APPLIED[1])
+
+
+@pytest.mark.parametrize("code", [1205, 1197, 1396, 1677, 13146, 54321])
+@pytest.mark.parametrize(
+    ("next_event", "doubt"),
+    [
+        (APPLIED, None),
+        (SKIPPED, Doubt.FAILED_TRANSACTION),
+        ((1, f"SET @@SESSION.GTID_NEXT= '{UUID1}:10'"), Doubt.FAILED_TRANSACTION),
+        (None, Doubt.FAILED_TRANSACTION),
+    ],
+)
+def test_any_failed_transaction_leaves_a_doubt_unless_it_is_applied_later(code, next_event, doubt):
+    leader, _ = after_polls(failed_at(9, code), replica_status(8), replica_status(), next_event=next_event)
+    assert find_doubt(leader.metadata, CANDIDATE) is doubt
+
+
+@pytest.mark.parametrize(
+    ("statuses", "doubt"),
+    [
+        ([failed_at(9, 1062)], Doubt.DATA_ERROR),
+        ([failed_at(9, 1205), replica_status(8, ignores_errors=True)], Doubt.IGNORED_ERRORS),
+        ([failed_at(5, 1205), replica_status(6), failed_at(9, 1205)], Doubt.FAILED_TRANSACTION),
+        ([failed_at(9, 1205), failed_at(10, 1205)], Doubt.FAILED_TRANSACTION),
+    ],
+)
+def test_applied_transaction_settles_no_other_doubt(statuses, doubt):
+    leader, _ = after_polls(*statuses, replica_status(), next_event=APPLIED)
+    assert find_doubt(leader.metadata, CANDIDATE) is doubt
+
+
+def test_skip_on_a_server_with_errant_transactions_leaves_a_doubt():
+    errant = GtidSet.parse(f"{UUID2}:1")
+    failed = replace(failed_at(9, 1062), gtids=ServerGtids(gtids(8) | errant))
+    leader, _ = after_polls(failed, replica_status(gtids=ServerGtids(gtids(10) | errant)), next_event=SKIPPED)
+    assert find_doubt(leader.metadata, CANDIDATE) is Doubt.FAILED_TRANSACTION
+
+
+@pytest.mark.parametrize(
+    ("log", "next_gtid", "is_doubted"),
+    [("0-1-10,1-1-5", "0-1-9", False), ("0-1-10,1-1-5", "0-1-10", True), ("0-1-10,1-1-7", "0-1-9", True)],
+)
+def test_mariadb_must_log_the_only_transaction_that_can_have_failed(log, next_gtid, is_doubted):
+    def polled(state, code):
+        return replace(
+            MARIADB, gtids=ServerGtids(MariadbState.parse(state)), upstream=replace(UPSTREAM, applier_error=code)
+        )
+
+    leader, _ = after_polls(
+        polled("0-1-8,1-1-5", 1205),
+        polled(log, 0),
+        metadata=PROTECTED,
+        next_event=(1, f"BEGIN GTID {next_gtid}"),
+        flavor=Flavor.MARIADB,
+        log=log,
+    )
+    assert bool(find_doubt(leader.metadata, MARIADB.identity.key)) == is_doubted
+
+
+@pytest.mark.parametrize(
+    ("name", "safe", "unsafe"),
+    [
+        ("slave_skip_errors", "OFF", "1062"),
+        ("replica_exec_mode", "STRICT", "A_FUTURE_MODE"),
+        ("replica_type_conversions", "ALL_NON_LOSSY,ALL_SIGNED", "ALL_LOSSY,ALL_NON_LOSSY"),
+        ("sql_slave_skip_counter", "0", "1"),
+        ("replicate_events_marked_for_skip", "REPLICATE", "FILTER_ON_MASTER"),
+        ("slave_run_triggers_for_rbr", "NO", "ENFORCE"),
+    ],
+)
+def test_only_listed_values_of_applier_settings_are_safe(name, safe, unsafe):
+    assert not unsafe_applier_settings(Variables({name: safe}))
+    assert unsafe_applier_settings(Variables({name: unsafe}))
+
+
+def test_comparison_settles_a_repeated_transaction_although_the_binlog_still_shows_it():
+    repeated = replica_status(repeated_gtid="0-1-5")
+    leader, recorder = after_polls(repeated, repeated)
+    recorder.record_comparison(leader.term, CANDIDATE, 0, equal=True, clears_mark=True)
+    assert after_polls(repeated, metadata=leader.metadata)[0].observe().promotable() == [DB2]
+
+
+def after_source_restart(**before):
+    """Return a new leader and its recorder, after the restart of a source that the last leader saw like this."""
+    last, _ = after_polls(replica_status(), source=source_status(boot=5, **before))
+    return after_polls(replica_status(), metadata=last.metadata, source=source_status(access=FENCED), mode="automatic")
+
+
+def test_source_that_crashed_without_flushing_stays_fenced_and_is_replaced():
+    leader, recorder = after_source_restart(has_lossy_flush=True)
+    seen = leader.observe()
+    assert decide_source(seen).action is not SourceAction.MAKE_WRITABLE
+    assert decide_source(seen.with_poll(DB1, LastPoll(source_status()))).action is SourceAction.FENCE
+    assert automatic_target(seen) == DB2
+    with pytest.raises(CommandRejected, match="says nothing about the candidate"):
+        recorder.record_comparison(leader.term, CANDIDATE, 0, equal=False, clears_mark=False)
+
+    switched = replace(seen, source=DB2)
+    assert switched.sign_of_drift(DB1, source_status()) is Doubt.CRASH
+    assert lossy_boots(switched, seen.metadata) == {str(DB1): 5}  # until the log has the new source's identity
+
+
+@pytest.mark.parametrize("before", [{}, {"has_lossy_flush": True, "is_drained": True}, {"syncs_binlog": False}])
+def test_source_whose_gtids_imply_its_rows_takes_writes_after_a_restart(before):
+    seen = after_source_restart(**before)[0].observe()
+    assert decide_source(seen).action is SourceAction.MAKE_WRITABLE
+    assert automatic_target(seen) is None
 
 
 def test_import_enters_the_log_as_soon_as_a_candidate_is_marked_for_it():

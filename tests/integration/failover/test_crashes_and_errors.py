@@ -1,0 +1,118 @@
+"""Crashes and replication errors after which a server has every GTID, but perhaps not every row."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import closing
+
+import pytest
+from support.failover.testbed import MARIADB, MYSQL, follow_advice, log_of, wait_unprotected_reason
+
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+
+
+def crash_before_storing_the_position(stage, ddl):
+    """Kill and restart the candidate after it has applied `ddl`, and before it has stored that."""
+    source, candidate = stage.servers
+    source.sql(
+        "CREATE DATABASE d", "CREATE TABLE d.a (n INT)", "CREATE TABLE d.b (n INT)", "INSERT INTO d.a VALUES (1)"
+    )
+    wait_caught_up(source, candidate)
+    with closing(candidate.connect()) as lock:
+        lock.query("LOCK TABLES mysql.gtid_slave_pos READ")
+        source.sql(ddl)
+        logged = "SELECT @@gtid_binlog_pos"
+        wait_until(lambda: candidate.value(logged) == source.value(logged), 60, "the DDL")
+        candidate.kill()
+    candidate.start()
+    candidate.sql("START REPLICA")
+
+
+SWAP = "RENAME TABLE d.a TO d.x, d.b TO d.a, d.x TO d.b"
+
+
+def test_mariadb_candidate_that_swapped_tables_twice_is_not_promotable(begin):
+    stage = begin(MARIADB, nodes=1)
+    crash_before_storing_the_position(stage, SWAP)
+    follow_advice(stage, "a second time", code=1)
+    wait_unprotected_reason(stage, "differs from the source")
+
+
+@pytest.mark.long
+def test_mariadb_candidate_that_created_a_table_twice_takes_writes_after_a_comparison(begin):
+    stage = begin(MARIADB, nodes=1)
+    source, candidate = stage.servers
+    crash_before_storing_the_position(stage, "CREATE TABLE d.c (n INT)")
+    follow_advice(stage, "a second time")
+    stage.wait_protected()
+    source.kill()
+    stage.promote()
+    assert stage.wait_source() is candidate
+    candidate.sql("INSERT INTO d.c VALUES (1)")
+
+
+@pytest.mark.long
+def test_strict_mariadb_candidate_continues_after_the_ddl_that_it_has(begin):
+    stage = begin(MARIADB, nodes=1)
+    source, candidate = stage.servers
+    candidate.options["gtid-strict-mode"] = 1
+    crash_before_storing_the_position(stage, SWAP)
+    follow_advice(stage, "at error 1950")
+    stage.wait_protected()
+    assert differences(source, candidate) == []
+
+
+@pytest.mark.parametrize("release", [pytest.param(MYSQL, marks=pytest.mark.long), MARIADB])
+def test_failed_transaction_leaves_a_doubt_if_it_is_skipped_but_not_if_it_is_applied(begin, release):
+    stage = begin(release, nodes=1)
+    source, candidate = stage.servers
+    source.sql("CREATE DATABASE d", "CREATE TABLE d.t (n INT)")
+    lift = [] if release == MARIADB else ["SET GLOBAL super_read_only = 0"]
+
+    def fail_with_column(column_type):
+        source.sql("SET sql_log_bin = 0", f"ALTER TABLE d.t MODIFY n {column_type}")
+        source.sql("INSERT INTO d.t VALUES (1)")
+        wait_until(lambda: "(a failed transaction)" in log_of(stage), 60, "the record")
+
+    fail_with_column("BIGINT")
+    candidate.sql("SET sql_log_bin = 0", *lift, "ALTER TABLE d.t MODIFY n BIGINT", "START REPLICA")
+    stage.wait_protected()
+
+    fail_with_column("SMALLINT")
+    if release == MARIADB:
+        candidate.sql("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1")
+    else:
+        gtid = re.sub(r":1-", ":", source.value("SELECT @@gtid_executed"))
+        candidate.sql("STOP REPLICA", f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT")
+    candidate.sql("START REPLICA")
+    source.sql("CREATE TABLE d.later (n INT)")
+    wait_caught_up(source, candidate)
+    follow_advice(stage, "may lack rows", code=1)
+
+
+@pytest.mark.parametrize("release", [pytest.param(MYSQL, marks=pytest.mark.long), MARIADB])
+def test_source_that_crashed_without_flushing_stays_fenced_until_it_is_kept_or_replaced(begin, release):
+    stage = begin(release, nodes=1)
+    source, candidate = stage.servers
+
+    def crash():
+        source.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
+        wait_unprotected_reason(stage, "may lose rows in a crash")
+        wait_until(lambda: "lossy_boots" in json.loads(log_of(stage))["facts"], 60, "the record")
+        source.kill()
+        source.start()
+        wait_unprotected_reason(stage, "may have lost rows")
+        assert source.value("SELECT @@read_only") == 1
+
+    crash()
+    assert "may lack rows" in str(stage.promote(source, accept_loss=True)["warnings"])
+    assert stage.wait_source() is source
+    stage.wait_protected()
+
+    crash()
+    stage.promote()
+    assert stage.wait_source() is candidate
+    wait_unprotected_reason(stage, "may lack rows")
