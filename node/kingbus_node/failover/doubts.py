@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import logging
 import math
+from functools import partial
 from typing import Final
 
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, with_doubt, without_doubt
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.failed_transactions import FailureWatch
+from kingbus_node.failover.missing_databases import MissingDatabases
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
@@ -24,6 +26,7 @@ from kingbus_node.store.metadata import Changes, LastComparison, Metadata
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.listing import list_some
 
 logger = logging.getLogger(__name__)
 
@@ -36,6 +39,7 @@ class DoubtRecorder:
     def __init__(self, topology: Topology, ingest: IngestManager) -> None:
         self._topology = topology
         self._ingest = ingest
+        self._missing_databases = MissingDatabases()
         self._signs_at: dict[str, float] = {}  # the `LastPoll.at` of the last recorded sign, by identity
         self._failures = FailureWatch(topology)
 
@@ -71,6 +75,13 @@ class DoubtRecorder:
                 logger.warning("%s %s", endpoint, doubt.describe(endpoint, seen.source))
         if any(doubt is Doubt.IMPORT for _, doubt in signs.values()):
             self._record_import(seen)
+        self._record_missing_databases(leader_term, seen)
+
+    def _record_missing_databases(self, leader_term: LeaderTerm, seen: Observation) -> None:
+        for endpoint, names in self._missing_databases.find(seen).items():
+            identity = str(seen.poll(endpoint).identity_key)
+            self._topology.record(leader_term, partial(with_doubt, identity=identity, doubt=Doubt.DIFFERS))
+            logger.warning("%s has the source's GTIDs, but lacks these databases: %s", endpoint, list_some(names))
 
     def _record_import(self, seen: Observation) -> None:
         """Get an import into the log now. Until it is there, the rebuild that status advises refuses the source."""

@@ -25,6 +25,7 @@ from kingbus_node.dbserver.managed.cluster_sessions import (
     describe_other_readers,
     describe_running_stop,
 )
+from kingbus_node.dbserver.managed.database_list import CREATIONS_STATUS, read_database_list
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
     FLUSH_AT_COMMIT,
@@ -70,7 +71,7 @@ def poll_server(
     dialect = server.dialect
     refuse_member(read_group(server))  # it may have joined since the login
     variables = read_polled_variables(server)
-    status = read_status(server, ("threads_connected", "uptime", *SEMI_SYNC_STATUS))
+    status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS))
     access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
     boot = _read_boot(server)
@@ -84,6 +85,7 @@ def poll_server(
     has_list = None if may_be_loading else _has_list(server)
     upstream = _upstream(server, channels, has_list) if channels else None
     disabled_events = _disabled_events(server)
+    databases = read_database_list(server, status)
     # Read the GTIDs after the other state, so that they include every commit made before the semi-sync state was read.
     gtids = read_gtids(server)
     # With semi-sync on, a waiting commit could block the statements that list binlogs.
@@ -102,6 +104,7 @@ def poll_server(
         disabled_events=disabled_events,
         connections=int(status["threads_connected"]),
         max_connections=int(variables["max_connections"]),
+        databases=databases,
         purged=read_gtid_purged(server),
         ignores_errors=bool(unsafe_applier_settings(variables)),
         has_lossy_flush=variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH,

@@ -14,6 +14,7 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.init_connect import FENCE_INIT_CONNECT
+from kingbus_node.dbserver.managed.database_list import DatabaseList
 from kingbus_node.dbserver.managed.requirements import semi_sync_risks
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import Mark
@@ -69,6 +70,7 @@ class PolledServer:
     """A message about its binlog filters. Reading them can hang, so only the routine polls have it."""
     backup: str  # why a running backup keeps this replica from stopping replication; empty if none does
     stopping: str  # why a STOP REPLICA from Kingbus is waiting; empty if none is running
+    databases: DatabaseList | None = None  # read before `gtids`; None if they cannot all be listed
 
     @property
     def commits_waiting(self) -> bool:
