@@ -309,6 +309,7 @@ class PromotionRunner:
             if status.is_drained:
                 with contextlib.suppress(QueryError):  # a rollback may take long, and commits nothing
                     old.stop_writes(self._topology.deadline())
+            old.await_killed()
             final = old.poll()
         if (writable := self._topology.metadata.writable) and writable.closing:
             self._topology.record(leader_term, Metadata.writable.to(False))

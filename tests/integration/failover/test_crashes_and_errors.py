@@ -7,7 +7,7 @@ import re
 from contextlib import closing
 
 import pytest
-from support.failover.testbed import MARIADB, MYSQL, follow_advice, log_of, wait_unprotected_reason
+from support.failover.testbed import MARIADB, MYSQL, follow_advice, log_of, send_command, wait_unprotected_reason
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -60,7 +60,8 @@ def test_strict_mariadb_candidate_continues_after_the_ddl_that_it_has(begin):
     source, candidate = stage.servers
     candidate.options["gtid-strict-mode"] = 1
     crash_before_storing_the_position(stage, SWAP)
-    follow_advice(stage, "at error 1950")
+    wait_unprotected_reason(stage, f"run `kingbus source rejoin {stage.name(candidate)}`")
+    send_command(stage.cluster.running[0], "POST", "/v1/source/rejoin", {"server": stage.name(candidate)})
     stage.wait_protected()
     assert differences(source, candidate) == []
 

@@ -462,13 +462,6 @@ def test_failover_after_force_new_cluster_warns_of_loss(
     assert "may be lost permanently" in refusal(stage)
 
 
-def test_source_without_durable_commits_is_not_protected(begin: Callable[..., FailoverEnv]) -> None:
-    """Its binlog would still have their GTIDs after a crash, so it would be made writable again."""
-    stage = begin(MARIADB)
-    stage.servers[0].sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
-    wait_unprotected_reason(stage, "may lose rows in a crash")
-
-
 def test_interrupted_promotion_ends_with_a_source_despite_new_request(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -40,7 +40,7 @@ _SAFE_APPLIER_SETTINGS: Final = {
 """The values with which a replica applies each change as it is, or else stops. The first one is the default."""
 JUDGED_VARIABLES: Final = (*_SAFE_APPLIER_SETTINGS, FLUSH_AT_COMMIT, "sync_binlog")
 """The variables that a poll judges, besides `Dialect.required_for_failover`."""
-_INSTALL_SEMI_SYNC: Final = f"INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME '{SEMI_SYNC_LIBRARY}'"
+_INSTALL_SEMI_SYNC: Final = "`kingbus source install-plugin HOST:PORT semi-sync` with its address"
 _TURN_FAILOVER_OFF: Final = "Set source.failover.mode to off"
 _RESTORED: Final = "Kingbus corrects this setting once it is connected"
 
@@ -103,7 +103,7 @@ def promotion_blockers(dialect: Dialect, variables: Variables, semi_sync: SemiSy
         oldest = ".".join(map(str, dialect.oldest_managed))
         yield f"runs {dialect.product} {dialect.version_text}: expected {oldest} or newer"
     elif not semi_sync.is_installed:
-        yield f"lacks semi-sync: {_INSTALL_SEMI_SYNC}"
+        yield f"lacks semi-sync: run {_INSTALL_SEMI_SYNC}"
     if missing := admin.missing(dialect.admin_privileges):
         # In the binlog, it would be errant on a candidate, and could stop replicas of other versions.
         yield f"lacks privileges for the admin account. Run there with sql_log_bin = 0: {admin.statement(missing)}"
