@@ -42,7 +42,7 @@ from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.release import release_source
-from kingbus_node.failover.state import read_fallback, routed_server
+from kingbus_node.failover.state import read_fallback, readers_with_room, routed_server
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.healing.healer import Healer
@@ -378,7 +378,7 @@ class Node:
             lambda: read_fallback(self.config, topology.metadata), topology.identified_ip, topology.is_same_server
         )
         source = SourceService.in_pod(routing)
-        reads = ReadService.beside(source, fallback, lambda: topology.metadata.read_route.servers) if source else None
+        reads = ReadService.beside(source, fallback, lambda: readers_with_room(topology.metadata)) if source else None
         for service in (LeaderService.in_pod(), source, reads):
             if service is not None:
                 self._cleanup.callback(service.thread.stop)

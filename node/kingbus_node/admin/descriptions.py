@@ -321,8 +321,10 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "errant_gtids": "Its transactions that are not in the log; empty if there are none, or if it cannot be polled.",
         "obstacle": "Why a candidate that is `up` cannot be promoted, or why one that is `detached` cannot simply "
         "rejoin; otherwise empty.",
-        "applied_lag_seconds": "How long the log has had the oldest transaction that this server has not applied, as "
-        "far as this leader has seen. Null for the source, and for a server that is no replica or cannot be polled.",
+        "applied_lag_seconds": "The age of the oldest transaction that this server has not applied, as far as this "
+        "leader has seen. Null for the source, for a server that is no replica or cannot be polled, and if the lag is "
+        "unknown, as while the source does not answer.",
+        "full": "Whether it has reached max_connections, or is so near it that new readers go to other replicas.",
         "takes_reads": "Whether the address for reads leads to it.",
         "read_obstacle": "Why a server other than the source takes no reads; otherwise empty.",
         "reads_only": "Whether it is listed in `source.failover.read_replicas`, so that it is never promoted.",

@@ -245,8 +245,8 @@ def _protection_findings(status: Status) -> Iterator[Finding]:
         yield Finding("it is not known yet whether the source is protected", Reason.NOT_POLLED_YET, _WAIT_ADVICE)
     elif protected is not None and protected.state == "unprotected":
         blocked = status.next_failover and status.next_failover.reason
-        # The last one is no problem, and the others have findings of their own.
-        reported = (Reason.COMMITS_WAIT, Reason.DISK_STUCK, blocked, Reason.WAS_PROTECTED)
+        # The last two only say what a failover would lose, and the others have findings of their own.
+        reported = (Reason.COMMITS_WAIT, Reason.DISK_STUCK, blocked, Reason.WAS_PROTECTED, Reason.LAST_SEEN_PROTECTED)
         if reasons := [reason for reason in protected.reasons if reason not in reported]:
             yield Finding("the source is not protected by lossless failover", "; ".join(reasons))
 

@@ -76,9 +76,14 @@ class QueryHandlers:
             "Kingbus-Index": str(routes.index),
             "Kingbus-Read-Fallback": "source" if routes.reads_from_source else "none",
         }
+        if routes.away is not None and routes.away in names:
+            headers["Kingbus-Away"] = names[routes.away]
         if routes.readers is not None:
             readers = [names[server] for server in routes.readers if server in names]
             headers |= {"Kingbus-Readers": ",".join(readers) or "none", "Kingbus-Reader-Count": str(len(readers))}
+            full = [names[server] for server in routes.full if server in names]
+            if 0 < len(full) < len(readers):  # the load balancer may not know the replicas that have room
+                headers |= {"Kingbus-Full-Readers": ",".join(full), "Kingbus-Open-Count": str(len(readers) - len(full))}
         return web.Response(status=HTTPStatus.NO_CONTENT, headers=headers)
 
     async def _probe(self, check: Callable[[], _T]) -> _T:

@@ -20,8 +20,10 @@ _ALL = {"all": "true: include disconnected replicas, with their last known state
 _SERVERS = {
     "servers": "HOST:PORT of each server, with commas. The header Kingbus-Source names one of them, or none, as of "
     "the log entry in Kingbus-Index. Once the leader has confirmed the replicas that take reads, Kingbus-Readers "
-    "lists them, or none, and Kingbus-Reader-Count counts them. Kingbus-Read-Fallback is source or none. A node "
-    "without quorum contact sends none of these headers"
+    "lists them, or none, and Kingbus-Reader-Count counts them. If some of them should get no new sessions, "
+    "Kingbus-Full-Readers lists those, and Kingbus-Open-Count counts the others. Kingbus-Read-Fallback is source or "
+    "none. Kingbus-Away names the source while the nodes cannot find it at its address, and no promotion has begun. "
+    "A node without quorum contact sends none of these headers"
 }
 _FILES = {
     "from": "begin with this file. The list is empty if there is no such file",

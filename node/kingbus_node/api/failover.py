@@ -59,6 +59,7 @@ class ServerHealth:
     reads_only: bool = False
     unfinished: bool = False
     may_be_empty: bool = False
+    full: bool = False
 
 
 @dataclass(frozen=True, slots=True)

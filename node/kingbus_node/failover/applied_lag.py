@@ -26,6 +26,10 @@ class AppliedLag:
     at_least: float = 0.0
     at_most: float = math.inf
 
+    @property
+    def is_bounded(self) -> bool:
+        return self.at_most < math.inf
+
 
 class _Sample(NamedTuple):
     at: float
@@ -33,7 +37,10 @@ class _Sample(NamedTuple):
 
 
 class LagMeter:
-    """Remembers the log's GTIDs at each poll of one server, back to the last ones that the server has applied."""
+    """Remembers the log's GTIDs at each poll of one server, back to the last ones that the server has applied.
+
+    With the two roles swapped, it measures how far the log is behind the source.
+    """
 
     def __init__(self) -> None:
         self._samples: list[_Sample] = []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import socket
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
@@ -16,6 +17,7 @@ from kingbus_node.dbserver.client.connection import Interrupter
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
+from kingbus_node.dbserver.facts.variables import read_status_like
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.change_check import ChangeCheck
 from kingbus_node.dbserver.managed.requirements import RunByOthers
@@ -23,6 +25,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.max_connections import ConnectionLimit
+from kingbus_node.failover.unused_domains import DomainFinder, UnusedDomains
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import poller_must_reconnect
 from kingbus_node.store.log import Log
@@ -37,10 +40,12 @@ _PRIVILEGE_CHECK_INTERVAL: Final = 20.0
 _WHOLE_POLL_INTERVAL: Final = 10.0
 """Seconds between the whole polls of a replica that is polled briefly, and shows no change."""
 _MIN_INTERVAL: Final = 0.1
-_OVERDUE: Final = 3.0
+OVERDUE: Final = 3.0
 """Seconds without an answer after which a server has missed a poll."""
 _STALE_AFTER: Final = 10.0
 """Seconds after which a poll is stale. This allows for a slow poll in progress."""
+_BACKLOG_AGE: Final = 5.0
+"""Seconds after its commit at which a transaction that reaches the log counts as old."""
 MAX_LAG: Final = 10.0
 """Seconds after which a replica that has not applied a transaction of the log is behind."""
 
@@ -57,7 +62,10 @@ class LastPoll:
     age: float = 0.0  # seconds from `at` until it was observed
     outdated: bool = False  # Kingbus has changed the server since `at`
     log_gtids: ExecutedSet | None = None  # the log's GTIDs before the poll began
+    unused_domains: UnusedDomains = field(default_factory=UnusedDomains)  # those of `log_gtids` that it does not know
     lag: AppliedLag = field(default_factory=AppliedLag)
+    log_lag: AppliedLag = field(default_factory=AppliedLag)  # how far the log is behind this server
+    backlog_at: float = -math.inf  # until when the log may have been receiving old transactions of this server
     failures: int = 0  # the polls that have failed since this one
     ip: str | None = None  # at which the server answered
     earlier_xa: frozenset[str] | None = None  # the `PolledServer.prepared_xa` of an earlier poll
@@ -88,32 +96,38 @@ class LastPoll:
 
     @property
     def is_overdue(self) -> bool:
-        return self.failed or self.age > _OVERDUE
+        return self.failed or self.age > OVERDUE
 
     @property
     def lost_gtids(self) -> str:
         """The GTIDs that the log had before the poll, and that the server lacks. A source has lost them."""
-        return "" if self.status is None else lost_gtids(self.status.gtids, self.log_gtids)
+        return "" if self.status is None else lost_gtids(self.status.gtids, self.log_gtids, self.unused_domains)
 
     @property
     def is_behind(self) -> bool:
         return self.current is not None and self.lag.at_least >= MAX_LAG
 
 
-def lost_gtids(gtids: ServerGtids, log_gtids: ExecutedSet | None) -> str:
+def lost_gtids(gtids: ServerGtids, log_gtids: ExecutedSet | None, unused: UnusedDomains) -> str:
     """Return those of the log's GTIDs that a server lacks, as text. The log must have been read first."""
     if log_gtids is None or log_gtids.flavor is not gtids.executed.flavor:
         return str(log_gtids or "")
-    return str(compare(gtids, log_gtids).missing(ignore_unknown_domains=True))
+    return str(compare(gtids, log_gtids).missing(deleted_domains=unused.idle))
 
 
 def unapplied_gtids(status: PolledServer, log_gtids: ExecutedSet) -> str:
-    """Return those of the log's GTIDs that a server has not applied, as text. It may have deleted idle domains."""
-    return str(compare(status.gtids, log_gtids).unapplied(ignore_unknown_domains=True))
+    """Return those of the log's GTIDs that a server has not applied, as text."""
+    return str(compare(status.gtids, log_gtids).unapplied())
 
 
-def _lacks(status: PolledServer, log_gtids: ExecutedSet) -> bool:
-    return log_gtids.flavor is status.dialect.flavor and bool(unapplied_gtids(status, log_gtids))
+def _lacks(status: PolledServer, unused: UnusedDomains, log_gtids: ExecutedSet) -> bool:
+    if log_gtids.flavor is not status.dialect.flavor:
+        return False
+    return bool(compare(status.gtids, log_gtids).unapplied(deleted_domains=unused.deleted))
+
+
+def _log_lacks(state: LogState, server_gtids: ExecutedSet) -> bool:
+    return server_gtids.flavor is state.flavor and bool(compare(server_gtids, state).errant())
 
 
 MayChange = Callable[[Address, PolledServer], bool]
@@ -150,6 +164,8 @@ class _Poller:
         self._log = log
         self._uuid = log.state.metadata.cluster_uuid
         self._lag = LagMeter()
+        self._log_lag = LagMeter()
+        self._domains = DomainFinder(log)
         self._interrupter = Interrupter()
         self._ip: str | None = None
         self._filters_at = 0.0  # when to ask again for filters that could not be read
@@ -208,14 +224,19 @@ class _Poller:
                     server = None
                 if self._is_comparable(self._endpoint, status):
                     last = self.last_poll.status
+                    unused = self._domains.find(status.gtids, state)
+                    self._log_lag.sample(started, status.gtids.executed)
                     self.last_poll = LastPoll(
                         status,
                         at=started,
                         log_gtids=log_gtids,
-                        lag=self._lag.measure(partial(_lacks, status)),
+                        unused_domains=unused,
+                        lag=self._lag.measure(partial(_lacks, status, unused)),
+                        log_lag=self._log_lag.measure(partial(_log_lacks, self._log.state)),
+                        backlog_at=self._backlog_at(state, started),
                         ip=self._ip,
                         earlier_xa=None if last is None else last.prepared_xa,
-                        was_at_risk=self._was_at_risk(state, status),
+                        was_at_risk=self._was_at_risk(state, status, unused),
                     )
             except ServerError as error:
                 self._fail(error)
@@ -233,7 +254,15 @@ class _Poller:
             server.close()
         self._interrupter.close()
 
-    def _was_at_risk(self, before: LogState, status: PolledServer) -> bool:
+    def _backlog_at(self, before: LogState, now: float) -> float:
+        """Return `LastPoll.backlog_at` for a poll that began at `now`."""
+        previous = self.last_poll
+        complete_at = previous.at - previous.log_lag.at_most  # the log has what the server had then
+        if str(self._endpoint) in before.metadata.protected:  # no client has seen the commits that the log lacked
+            complete_at = previous.at
+        return now if now - complete_at > _BACKLOG_AGE else previous.backlog_at
+
+    def _was_at_risk(self, before: LogState, status: PolledServer, unused: UnusedDomains) -> bool:
         """Keep a risk of the source until the log has it: the controller may be busy, and a restart would hide it."""
         if self.last_poll.was_at_risk and str(self._endpoint) in self._log.state.metadata.protected:
             return True
@@ -241,16 +270,17 @@ class _Poller:
             return False
         if not status.risks:
             return False
-        return bool(before.metadata.settings.accept_missing) or not lost_gtids(status.gtids, before.executed)
+        return bool(before.metadata.settings.accept_missing) or not lost_gtids(status.gtids, before.executed, unused)
 
     def _poll(self, server: ManagedServer, now: float) -> PolledServer:
-        """Poll the server. A brief poll reads only its GTIDs, once it has checked that little else has changed."""
+        """Poll the server. A brief poll reads only its GTIDs and connection count, if little else has changed."""
         whole = self._whole
         if not self.is_brief:
             self._whole = None
             return server.poll(is_routine=True)
         if whole is not None and now < whole.at + _WHOLE_POLL_INTERVAL and not whole.check.has_changed():
-            return replace(whole.status, gtids=read_gtids(server.queries))
+            connections = int(read_status_like(server.queries, "threads_connected")["threads_connected"])
+            return replace(whole.status, gtids=read_gtids(server.queries), connections=connections)
         self._whole = _WholePoll(now, ChangeCheck(server.queries), server.poll(is_routine=True))
         return self._whole.status
 

@@ -28,6 +28,13 @@ class Outage:
     is_confirmed: bool = False  # another voter has tried too, and none has reached the source
     candidate_reaches: bool | None = None  # None until a candidate has tried
     has_left: bool = False  # a majority of the voters finds no server at the address, or another one
+    silence: float = 0.0  # seconds since the source last answered or was found dead. It may have committed meanwhile
+    longest_silence: float = 0.0  # in this outage
+
+    @property
+    def is_dead(self) -> bool:
+        """Whether the source is known not to be running. A silent one may only be cut off from the nodes."""
+        return self.has_left and not self.may_be_running
 
     @property
     def is_replaced(self) -> bool:

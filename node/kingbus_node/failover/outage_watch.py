@@ -27,7 +27,7 @@ from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, S
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.same_server import read_key_like
 from kingbus_node.failover.faults import is_gone, probing_candidate
-from kingbus_node.failover.monitor import lost_gtids
+from kingbus_node.failover.monitor import OVERDUE, lost_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found, Outage
 from kingbus_node.failover.rounds import repeating
@@ -78,6 +78,8 @@ class OutageWatch:
 
     def _reset(self, source: Address | None = None) -> None:
         self._source, self._since = source, runtime.monotonic()
+        self._silent_since = self._since
+        self._longest_silence = 0.0
         self._ask_at = self._probe_at = 0.0
         self._answers: Outage | None = None  # of the nodes
         self._asking: Future[Outage] | None = None
@@ -101,16 +103,24 @@ class OutageWatch:
             return
         if seen.source != self._source:
             self._reset(seen.source)
+            # An older poll says nothing about the silence: the reader was receiving until a moment ago.
+            self._silent_since -= min(seen.poll(seen.source).age, OVERDUE)
             self._topology.poll_now(seen.source)
         self._ask_nodes(leader_term, seen)
         self._ask_candidate(seen)
         if self._answers is not None:
-            seconds = runtime.monotonic() - self._since
-            self._topology.outage = replace(
-                self._answers, source=seen.source, seconds=seconds, candidate_reaches=self._candidate_reaches
-            )
+            outage = replace(self._answers, source=seen.source, candidate_reaches=self._candidate_reaches)
+            self._topology.outage = self._with_times(seen, outage)
             if is_gone(self._topology.observe()):
                 self._topology.withdraw_route(leader_term, seen.source)
+
+    def _with_times(self, seen: Observation, outage: Outage) -> Outage:
+        now = runtime.monotonic()
+        if outage.is_dead or not seen.poll(seen.source).is_overdue:
+            self._silent_since = now
+        silence = now - self._silent_since
+        self._longest_silence = max(self._longest_silence, silence)
+        return replace(outage, seconds=now - self._since, silence=silence, longest_silence=self._longest_silence)
 
     def _ask_nodes(self, leader_term: LeaderTerm, seen: Observation) -> None:
         """Start the next round of questions if it is due, and take the answers of one that has ended."""
@@ -203,9 +213,11 @@ class OutageWatch:
             with self._topology.connections.as_reader(endpoint, settings, _LOGIN_TIMEOUT) as server:
                 if (identity := source_identity(state)) and read_key_like(server, identity) != identity:
                     return Found.OTHER_SERVER
-                has_history = self._topology.is_managed and not state.metadata.settings.accept_missing
-                has_lost = has_history and lost_gtids(read_gtids(server), state.executed)
-                return Found.OTHER_SERVER if has_lost else Found.SOURCE
+                if not self._topology.is_managed or state.metadata.settings.accept_missing:
+                    return Found.SOURCE
+                gtids = read_gtids(server)
+                unused = self._topology.domains.find(gtids, state)
+                return Found.OTHER_SERVER if lost_gtids(gtids, state.executed, unused) else Found.SOURCE
         except ServerError as error:
             if isinstance(error, Unanswered) and self._ingest.standby.is_answered():
                 return Found.SOURCE

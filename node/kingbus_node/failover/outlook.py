@@ -16,7 +16,10 @@ from kingbus_node.api.failover import (
     ServerHealth,
 )
 from kingbus_node.api.source import WaitsFor
+from kingbus_node.dbserver.managed.requirements import UNSYNCED_BINLOG
+from kingbus_node.failover.decisions import describe_doubted_source
 from kingbus_node.failover.faults import Kind, Obstacle, candidates_can_probe, failover_obstacle, source_fault
+from kingbus_node.failover.log_lag import has_watched_source, log_lag
 from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import Observation
@@ -36,7 +39,7 @@ from kingbus_node.source.status import SourceState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.suggestions import suggest
 
-BEHIND: Final = "a failover to it loses nothing, but writes wait until it has caught up"
+BEHIND: Final = "in a failover to it, writes wait until it has caught up"
 
 _CONDITIONS: Final = {
     Kind.DOWN: "unless a node or the candidate reaches the source",
@@ -68,18 +71,20 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         *_reader_problems(seen),
         *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
     ]
+    if seen.why_source_doubted():
+        reasons.insert(0, describe_doubted_source(seen))
     if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
         reasons.append(text)
     if len(stale := login_problems(seen)) == len(seen.promotable()):
         reasons += stale
     if seen.is_protected:
-        if seen.poll(seen.source).failed or seen.is_stalled or seen.why_not_source():
-            reasons.append(Reason.WAS_PROTECTED)
+        if seen.poll(seen.source).failed or seen.is_stalled or seen.why_not_source() or seen.why_source_doubted():
+            reasons.append(Reason.WAS_PROTECTED if has_watched_source(seen) else Reason.LAST_SEEN_PROTECTED)
     elif not reasons:
         reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
     if not reasons and (writable := seen.metadata.writable) and writable.away:
         reasons = [f"{seen.source} was unavailable, and applications are not routed to it yet"]
-    reasons += errors
+    reasons += [error for error in errors if error not in reasons]
     return Protection("unprotected" if reasons else "protected", reasons)
 
 
@@ -103,6 +108,9 @@ def warnings(seen: Observation) -> Iterator[str]:
                 f"{endpoint} takes no setting from an option file. If it runs with --no-defaults, it will be writable "
                 "after a crash: restart it without that option"
             )
+        may_be_source = seen.is_managed and not seen.is_reads_only(endpoint)
+        if may_be_source and poll.current is not None and not poll.current.syncs_binlog:
+            yield f"{endpoint} {UNSYNCED_BINLOG}"
         if seen.awaits_xa(endpoint):
             yield describe_awaited_xa(endpoint, seen.source)
     for endpoint in seen.promotable():
@@ -130,7 +138,8 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             rejoin=_rejoin(seen, at),
             restarts=len(seen.recent_restarts()) if at == seen.source else 0,
             compared_at=_compared_at(seen, at),
-            applied_lag_seconds=None if at == seen.source else _applied_lag(poll),
+            applied_lag_seconds=None if at == seen.source else _applied_lag(seen, poll),
+            full=_is_full(seen, at),
             takes_reads=str(at) in readers,
             read_obstacle="" if str(at) in readers else _read_obstacle(seen, at),
             reads_only=seen.is_reads_only(at),
@@ -141,8 +150,19 @@ def server_health(seen: Observation) -> list[ServerHealth]:
     ]
 
 
-def _applied_lag(poll: LastPoll) -> float | None:
-    return None if poll.current is None or poll.current.upstream is None else round(poll.lag.at_least, 1)
+def _applied_lag(seen: Observation, poll: LastPoll) -> float | None:
+    """Return a lower bound on a replica's lag behind the source, or None if that bound would mislead."""
+    if poll.current is None or poll.current.upstream is None:
+        return None
+    lag_of_log = log_lag(seen)
+    seconds = max(poll.lag.at_least, lag_of_log.at_least)
+    is_known = poll.lag.is_bounded and lag_of_log.at_most <= MAX_LAG
+    return round(seconds, 1) if is_known or seconds >= MAX_LAG else None
+
+
+def _is_full(seen: Observation, endpoint: Address) -> bool:
+    status = seen.poll(endpoint).current
+    return str(endpoint) in seen.metadata.read_route.full or (status is not None and status.is_full)
 
 
 def _read_obstacle(seen: Observation, endpoint: Address) -> str:

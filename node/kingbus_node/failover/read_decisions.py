@@ -2,6 +2,7 @@
 
 A replica joins the route only on proof that it is good, and leaves it only on proof that it is not. So neither an
 election, nor one failed poll, nor the loss of its node removes it, and a lag near the limit does not make it flap.
+The exception is a source that stays silent, because nothing then bounds the lag: see `failover.log_lag`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import Final
 
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import STOPPED, Receiver
+from kingbus_node.failover.log_lag import is_source_silent_too_long, log_lag
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation, may_change
 from kingbus_node.failover.protection import UNFINISHED, is_repointing, why_marked, why_not_replica
@@ -21,6 +23,7 @@ _SILENT_AFTER: Final = 5.0
 """Seconds after its last good poll at which a server whose next poll hangs leaves the route."""
 _FEW_SERVERS: Final = 3
 """Whole polls of this many servers cost the leader little."""
+_UNKNOWN_LAG: Final = "has an unknown lag: the source may have commits that the cluster has not received"
 
 
 def decide_readers(seen: Observation) -> dict[str, ReadServer] | None:
@@ -113,7 +116,21 @@ def _why_not_replicating(seen: Observation, endpoint: Address, status: PolledSer
 
 def _why_behind(seen: Observation, poll: LastPoll) -> str | None:
     limit = seen.config.source.failover.max_read_lag
-    return f"is more than {limit:g} s behind" if poll.lag.at_least > limit else None
+    if poll.lag.at_least > limit:
+        return f"is more than {limit:g} s behind"
+    if log_lag(seen).at_least > limit:
+        return f"is more than {limit:g} s behind, because the cluster is that far behind the source"
+    return _UNKNOWN_LAG if is_source_silent_too_long(seen) else None
+
+
+def _may_lack_backlog(seen: Observation, poll: LastPoll) -> bool:
+    """Return whether a replica may lack transactions that reached the log late, and so are older than its lag says."""
+    source = seen.poll(seen.source)
+    if source.is_overdue:
+        return poll.lag.at_most > 0
+    # It has all that the log had at this time.
+    complete_at = poll.at - poll.lag.at_most
+    return complete_at < source.backlog_at
 
 
 def _why_unproven(seen: Observation, endpoint: Address, status: PolledServer) -> str | None:
@@ -124,6 +141,9 @@ def _why_unproven(seen: Observation, endpoint: Address, status: PolledServer) ->
     is_connected = status.upstream is not None and status.upstream.receiver is Receiver.CONNECTED
     if not (is_connected and may_change(seen.config, seen.state, endpoint, status)):
         return "is not connected to this cluster: see SHOW REPLICA STATUS there"
-    if poll.lag.at_most > limit:
+    lag_of_log = log_lag(seen)
+    if not lag_of_log.is_bounded:
+        return _UNKNOWN_LAG
+    if poll.lag.at_most + lag_of_log.at_most > limit or _may_lack_backlog(seen, poll):
         return f"has not caught up to within {limit:g} s of the source yet"
     return why_not_replica(endpoint, status, seen.state)

@@ -7,6 +7,7 @@ import logging
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.read_capacity import full_readers
 from kingbus_node.failover.read_decisions import briefly_polled, decide_readers, why_no_reads
 from kingbus_node.failover.rounds import repeating
 from kingbus_node.failover.topology import Topology
@@ -27,10 +28,14 @@ def _update_route(topology: Topology, leader_term: LeaderTerm) -> None:
     topology.poll_briefly(briefly_polled(seen))
     if not seen.is_managed or (readers := decide_readers(seen)) is None:
         return
-    old, new = seen.metadata.read_route, ReadRoute(leader_term.term, readers) if readers else ReadRoute()
+    old = seen.metadata.read_route
+    new = ReadRoute(leader_term.term, readers, full_readers(seen, readers)) if readers else ReadRoute()
     if new == old:
         return
     topology.record(leader_term, Metadata.read_route.to(new))
+    for name in new.full:
+        if name not in old.full:
+            logger.info("%s is near max_connections: new readers go to the other replicas", name)
     for endpoint in seen.polls:
         if str(endpoint) in readers.keys() - old.servers.keys():
             logger.info("reads are routed to %s", endpoint)

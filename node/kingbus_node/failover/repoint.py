@@ -8,7 +8,9 @@ the replica only reconnects there, and moves to a node only if that fails while 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -28,13 +30,33 @@ from kingbus_node.util.errors import CommandRejected
 logger = logging.getLogger(__name__)
 
 _PATIENCE: Final = 10.0
-"""Seconds that a replica gets to reconnect by itself: to a node that restarts, or to the next one on its own list."""
+"""Seconds that a replica gets to reconnect by itself: to a node that is up, or through a load balancer."""
 _URGENT_PATIENCE: Final = 2.0
 """The same while writes are waiting for the candidate."""
+_NODE_DOWN_PATIENCE: Final = 1.0
+"""The same while its node is down. A node that only reconnects to the leader, or meets a new one, is back sooner."""
 _CONNECT_TIMEOUT: Final = 4.0
 _STALE_ERROR_TIME: Final = 0.3
 """Seconds after its start in which a receiver may still show the error of its previous address."""
 _POLL_INTERVAL: Final = 0.05
+
+
+@dataclass(slots=True)
+class _Wait:
+    """How long one leader has waited for a stranded replica."""
+
+    leader_term: LeaderTerm
+    since: float
+    has_failed: bool = False  # the last attempt found no node, so the next one is not hurried
+    node_down_since: float = math.inf
+
+    def record_node(self, now: float, *, is_down: bool) -> None:
+        self.node_down_since = min(self.node_down_since, now) if is_down else math.inf
+
+    def is_over(self, now: float, *, urgent: bool) -> bool:
+        if now - self.node_down_since >= _NODE_DOWN_PATIENCE and not self.has_failed:
+            return True
+        return now - self.since >= (_URGENT_PATIENCE if urgent else _PATIENCE)
 
 
 class Repointer:
@@ -42,7 +64,7 @@ class Repointer:
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
-        self._stranded_since: dict[Address, float] = {}
+        self._waits: dict[Address, _Wait] = {}
 
     def check(
         self, leader_term: LeaderTerm, seen: Observation, endpoint: Address, status: PolledServer, *, urgent: bool
@@ -53,17 +75,22 @@ class Repointer:
         """
         lock = self._topology.repoint_lock(endpoint)
         if not seen.is_stranded(endpoint, status):
-            self._stranded_since.pop(endpoint, None)
+            self._waits.pop(endpoint, None)
             self._topology.repoint_failures.pop(endpoint, None)
             is_marked = is_repointing(endpoint, seen.state)
             if is_marked and not lock.locked():  # it was interrupted, and is no longer needed
                 mark_repointing(self._topology, leader_term, endpoint, repointing=False)
             return False
-        since = self._stranded_since.setdefault(endpoint, runtime.monotonic())
+        now = runtime.monotonic()
+        wait = self._waits.get(endpoint)
+        if wait is None or wait.leader_term is not leader_term:
+            wait = _Wait(leader_term, now)
+            self._waits[endpoint] = wait
+        wait.record_node(now, is_down=_can_leave_dead_node(seen, endpoint, status))
         if status.stopping:
             self._report_stopping(endpoint, status.stopping)
             return True
-        if runtime.monotonic() - since < (_URGENT_PATIENCE if urgent else _PATIENCE):
+        if not wait.is_over(now, urgent=urgent):
             return True
         if lock.acquire(blocking=False):  # otherwise `rejoin` is at work
             try:
@@ -72,11 +99,11 @@ class Repointer:
                     if self._topology.observe().is_stranded(endpoint, status):
                         repoint(self._topology, leader_term, endpoint, server, urgent=urgent)
                 self._topology.repoint_failures.pop(endpoint, None)
-                del self._stranded_since[endpoint]
+                del self._waits[endpoint]
             except StillStopping as error:
                 self._report_stopping(endpoint, str(error))
             except (ServerError, CommandRejected) as error:
-                del self._stranded_since[endpoint]
+                self._waits[endpoint] = _Wait(leader_term, runtime.monotonic(), has_failed=True)
                 text = f"cannot repoint {endpoint}: {error}" if isinstance(error, ServerError) else str(error)
                 self._topology.repoint_failures[endpoint] = text
                 raise CommandRejected(text) from error
@@ -86,6 +113,13 @@ class Repointer:
 
     def _report_stopping(self, endpoint: Address, waiting: str) -> None:
         self._topology.repoint_failures[endpoint] = f"waiting to repoint {endpoint}: {waiting}"
+
+
+def _can_leave_dead_node(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
+    """Return whether a replica points at a node that is down, and there is another address to try."""
+    if status.upstream is None or seen.nodes.get(status.upstream.address) is not False:
+        return False
+    return bool(addresses_to_try(seen, endpoint, status.upstream.address, {}, urgent=False))
 
 
 def repoint(

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.source import settings
-from kingbus_node.store.metadata import Changes, Metadata, Writable
+from kingbus_node.store.metadata import Changes, Metadata, ReadServer, Writable
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
@@ -46,6 +46,12 @@ def closing_route(config: Config, metadata: Metadata, source: Address) -> Change
     return Metadata.writable.to(is_primary(config, metadata, str(source)) and Writable(str(source), closing=True))
 
 
+def readers_with_room(metadata: Metadata) -> dict[str, ReadServer]:
+    """Return the replicas that get new sessions. A Kubernetes Service keeps the sessions of those that it drops."""
+    route = metadata.read_route
+    return {name: server for name, server in route.servers.items() if name not in route.full}
+
+
 def read_fallback(config: Config, metadata: Metadata) -> Address | None:
     """Return the source if it takes the reads, because no replica does."""
     if metadata.read_route.servers or not config.source.failover.read_from_source:
@@ -61,6 +67,8 @@ class Routes:
     source: str | None
     readers: Sequence[str] | None  # None until the leader has confirmed them, which earlier releases never do
     reads_from_source: bool
+    full: Sequence[str]  # those of `readers` that keep their sessions, but get no new ones
+    away: str | None  # the source while it has left its address and is not being replaced
 
 
 def current_routes(config: Config, state: LogState) -> Routes:
@@ -70,4 +78,10 @@ def current_routes(config: Config, state: LogState) -> Routes:
         source if is_primary(config, state.metadata, source) else None,
         list(route.servers) if route.term == state.term or not route.servers else None,
         config.source.failover.read_from_source,
+        route.full,
+        source if _is_away(state.metadata, source) else None,
     )
+
+
+def _is_away(metadata: Metadata, source: str) -> bool:
+    return metadata.writable == Writable("", away=source) and metadata.promotion is None

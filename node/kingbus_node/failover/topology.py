@@ -25,6 +25,7 @@ from kingbus_node.failover.observation import Observation, is_foreign, looks_err
 from kingbus_node.failover.outage import Outage
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.state import is_primary
+from kingbus_node.failover.unused_domains import DomainFinder
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError
@@ -63,6 +64,7 @@ class Topology:
         connections: Connections,
     ) -> None:
         self.connections = connections
+        self.domains = DomainFinder(log)
         self._live = live
         self._log = log
         self._cluster = cluster
@@ -257,12 +259,20 @@ class Topology:
         """Poll a server now, over the connection that would change it. Return an observation with that poll, and the
         poll's result. A server that was just retired counts as not polled. Raises ServerError or ConsensusError.
         """
-        started, log_gtids = runtime.monotonic(), self._log.state.executed
+        started = runtime.monotonic()
+        before = self._log.state
+        log_gtids = before.executed
         status = server.poll()
         # A replica can have a transaction whose commit this node has not applied yet.
         leader_term.barrier(runtime.monotonic() + _COMMIT_TIMEOUT)
         seen = self.observe()
-        poll = LastPoll(status, at=started, log_gtids=log_gtids, earlier_xa=seen.poll(endpoint).earlier_xa)
+        poll = LastPoll(
+            status,
+            at=started,
+            log_gtids=log_gtids,
+            unused_domains=self.domains.find(status.gtids, before),
+            earlier_xa=seen.poll(endpoint).earlier_xa,
+        )
         return seen.with_poll(endpoint, poll if self.manages(endpoint) else LastPoll()), status
 
     def observe_for_promotion(self) -> Observation:

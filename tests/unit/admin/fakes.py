@@ -78,9 +78,13 @@ class FakeNode:
     blocked: bool = False
     readers: tuple[str, ...] | None = ()
     reads_from_source: bool = True
+    full: tuple[str, ...] = ()
+    away: str | None = None
 
     def routes(self):
-        return None if self.stale else Routes(self.index, self.primary, self.readers, self.reads_from_source)
+        if self.stale:
+            return None
+        return Routes(self.index, self.primary, self.readers, self.reads_from_source, self.full, self.away)
 
     def is_primary(self, server: str) -> bool:
         return server == self.primary

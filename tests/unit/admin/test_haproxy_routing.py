@@ -198,6 +198,23 @@ def test_start_without_quorum_routes_nowhere_until_told(rig):
     assert "not found" in rig.proxy.ask("get var proc.manual")
 
 
+def test_source_that_is_cut_off_from_a_quorum_can_be_routed_by_hand_until_a_promotion(rig):
+    rig.tell(primary=None, away=rig.source.name)
+    rig.start()
+    rig.wait_for("")
+    rig.proxy.route_by_hand(rig.other.name)
+    wait_until(lambda: "not found" in rig.proxy.ask("get var proc.manual"), 30, "another server to be rejected")
+    assert rig.source.connections == rig.other.connections == 0
+
+    rig.proxy.route_by_hand(rig.source.name)
+    session = rig.session()
+    rig.port = rig.proxy.read_port
+    rig.stays_at(rig.source.name)
+    vars(rig.nodes[0]).update(away=None, index=43)
+    rig.wait_for("")
+    wait_until(lambda: not is_open(session), 30, "the session to end")
+
+
 def test_server_that_returns_without_quorum_gets_no_connection(rig):
     rig.start()
     session = rig.session()
@@ -255,6 +272,31 @@ def test_reads_go_to_listed_servers_and_else_to_the_source_if_allowed(rig):
     rig.tell(reads_from_source=False)
     rig.wait_for("")
     rig.stays_at("")
+
+
+def test_full_replica_keeps_its_sessions_and_gets_no_new_ones(rig):
+    rig.port = rig.proxy.read_port
+    rig.tell(readers=(rig.source.name, rig.other.name), full=(rig.source.name,), reads_from_source=False)
+    rig.start()
+    rig.wait_for(rig.other.name)
+    session = rig.session(rig.other)
+    rig.stays_at(rig.other.name)  # although it has more connections
+
+    rig.tell(full=(rig.other.name,))
+    rig.wait_for(rig.source.name)
+    rig.proxy.wait_up("read-replicas", 1)
+    assert is_open(session)
+    session.close()
+    rig.tell(full=())
+    rig.wait_for(rig.other.name)
+
+    rig.tell(full=(rig.source.name,))
+    rig.proxy.wait_up("read-replicas", 1)
+    session = rig.session(rig.other)
+    rig.tell(full=(rig.other.name,))
+    rig.wait_for(rig.source.name)
+    rig.tell(readers=(rig.source.name,), full=())
+    wait_until(lambda: not is_open(session), 30, "the session on a full replica that has left to end")
 
 
 def test_start_sends_no_reads_to_a_server_that_is_not_listed(rig):

@@ -79,7 +79,7 @@ def test_released_file_gets_the_new_settings_and_keeps_its_edits(tmp_path, newli
     # It gets no port for reads, which may be in use on its hosts.
     without_reads = re.sub(r"(?s)\nfrontend readers.*(?=\nlisten nodes)", "", new)
     assert settings(file.read_text()) == settings(re.sub(r".*(reader|/read|txn\.|fallback).*\n", "", without_reads))
-    remaining = iter(file.read_text().splitlines())
+    remaining = iter(file.read_text().replace(" unless by_hand", "").splitlines())
     assert all(line in remaining for line in old.splitlines())  # in their order
     assert write(tmp_path) is None
 
@@ -98,6 +98,18 @@ def test_repair_respects_a_setting_that_a_person_has_made(tmp_path, section, own
     file.write_text(RELEASED_FILE.read_text().replace(f"\n{section}\n", f"\n{section}\n  {own}\n"))
     assert "reload" in write(tmp_path)
     assert unwanted not in file.read_text()
+
+
+def test_file_with_a_port_for_reads_gets_all_rules_for_full_replicas_or_none(tmp_path):
+    write(tmp_path)
+    file = tmp_path / "haproxy.cfg"
+    new = file.read_text()
+    old = re.sub(r".*(full|404|open-count).*\n", "", new)
+    file.write_text(old)
+    assert "reload" in write(tmp_path)
+    assert settings(file.read_text()) == settings(new)
+    file.write_text(old.replace("send uri /read", "send meth GET uri /read"))
+    assert write(tmp_path) is None
 
 
 def test_removed_settings_do_not_return(tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
 
@@ -11,6 +12,7 @@ from unit.failover.leader import ScriptedServer
 from unit.failover.observations import (
     DB2,
     FENCED,
+    MARIADB,
     MYSQL,
     NO_SEMI_SYNC,
     gtids,
@@ -19,10 +21,14 @@ from unit.failover.observations import (
     source_status,
 )
 
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover import monitor
+from kingbus_node.failover import monitor, unused_domains
 from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.state import CurrentFile
 
 
 class CountingServer(ScriptedServer):
@@ -45,10 +51,10 @@ class CountingServer(ScriptedServer):
             raise self.login_error
 
 
-def start_polling(monkeypatch, server, state, is_comparable=lambda *_: True):
+def start_polling(monkeypatch, server, state, is_comparable=lambda *_: True, **log_methods):
     connections = SimpleNamespace(as_admin=lambda *_: server)
     monkeypatch.setattr(monitor, "_INTERVAL", 0.001)
-    settings, log = SimpleNamespace(servers=[DB2]), SimpleNamespace(state=state)
+    settings, log = SimpleNamespace(servers=[DB2]), SimpleNamespace(state=state, **log_methods)
     return closing(monitor.ServerMonitor(settings, log, lambda *_: False, is_comparable, connections))
 
 
@@ -81,6 +87,44 @@ def test_poll_is_compared_with_the_log_from_before_it_began(monkeypatch):
         found = servers.polls[DB2]
     assert (found.log_gtids, found.lost_gtids) == (found.status.gtids.executed, "")
     assert found.lag.at_most == 0
+
+
+@pytest.mark.parametrize(
+    ("before", "listed", "is_behind", "lost"),
+    [
+        pytest.param("1-1-5", "1-1-5", True, "2-2-3", id="new in the current file"),
+        pytest.param("1-1-5,2-2-3", "1-1-5,2-2-3", True, "", id="idle"),
+        pytest.param("1-1-5,2-2-3", None, True, "", id="the GTID_LIST has not arrived"),
+        pytest.param("1-1-5,2-2-3", "1-1-5", False, "", id="deleted"),
+        pytest.param("1-1-5,2-2-2", "1-1-5", True, "2-2-3", id="deleted and used again"),
+    ],
+)
+def test_domain_that_a_server_has_never_seen_counts_unless_it_was_deleted(monkeypatch, before, listed, is_behind, lost):
+    state = observation(flavor=Flavor.MARIADB, log="1-1-5,2-2-3").state
+    state.file = CurrentFile(2, "binlog.000002", "binlog.000002", 10, 1000, False)
+    earlier = observation(flavor=Flavor.MARIADB, log=before).state
+    monkeypatch.setattr(unused_domains, "gtid_list", lambda _: listed and MariadbState.parse(listed))
+    server = CountingServer()
+    server.status = replace(MARIADB, gtids=ServerGtids(MariadbState.parse("1-1-5")))
+    with start_polling(monkeypatch, server, state, state_at={9: earlier}.get, read=None) as servers:
+        wait_until(lambda: server.polls > 3, 60, "some polls")
+        found = servers.polls[DB2]
+    assert (found.lag.at_least > 0, found.lost_gtids) == (is_behind, lost)
+    assert monitor.unapplied_gtids(found.status, state.executed) == "2-2-3"
+
+
+def test_poller_measures_how_far_the_log_is_behind_and_notes_when_it_has_caught_up(monkeypatch):
+    state = observation(log=gtids(5)).state
+    server = CountingServer()
+    server.status = source_status(10)
+    with start_polling(monkeypatch, server, state) as servers:
+        wait_until(lambda: servers.polls[DB2].log_lag.at_least, 60, "a lag")
+        behind = servers.polls[DB2]
+        state.executed = gtids(10)
+        wait_until(lambda: (poll := servers.polls[DB2]).at > poll.backlog_at, 60, "the backlog to end")
+        found = servers.polls[DB2]
+    assert found.log_lag.at_most == 0
+    assert found.backlog_at > behind.at
 
 
 def test_poll_that_cannot_be_compared_with_the_log_is_dropped_and_is_no_failure(monkeypatch):

@@ -9,9 +9,12 @@ import pytest
 from unit.failover.observations import (
     DB1,
     DB2,
+    DB3,
     FENCED,
+    GONE,
     MYSQL,
     PROTECTED,
+    RECONNECTING,
     UPSTREAM,
     UUID2,
     UUID3,
@@ -29,16 +32,20 @@ from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.drain import drain_target
 from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.outage import Found
 from kingbus_node.failover.outlook import protection, server_health
+from kingbus_node.failover.protection import Reason
+from kingbus_node.failover.read_capacity import full_readers
 from kingbus_node.failover.read_decisions import briefly_polled, decide_readers
-from kingbus_node.failover.state import current_routes
-from kingbus_node.store.metadata import Metadata, Promotion, ReadRoute, ReadServer
+from kingbus_node.failover.state import current_routes, readers_with_room
+from kingbus_node.store.metadata import Metadata, Promotion, ReadRoute, ReadServer, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
 READERS = {str(DB2): ReadServer(f"uuid:{UUID2}", MYSQL.boot, "192.0.2.2")}
 ROUTED = Metadata.read_route.to(ReadRoute(3, READERS))
 GOOD = LastPoll(replica_status(), lag=AppliedLag(0, 1), ip="192.0.2.2")
+SOURCE = LastPoll(source_status(), log_lag=AppliedLag(0, 0))
 
 
 def polled(count=10, **changes):
@@ -50,7 +57,7 @@ def replicating(**changes):
 
 
 def observed(poll, metadata=None, **settings):
-    seen = observation({DB1: source_status(), DB2: poll}, metadata=metadata)
+    seen = observation({DB1: SOURCE, DB2: poll}, metadata=metadata)
     source = seen.config.source.model_copy(update={"failover": seen.config.source.failover.model_copy(update=settings)})
     return replace(seen, config=seen.config.model_copy(update={"source": source}))
 
@@ -136,6 +143,108 @@ def test_protection_never_rests_on_a_replica_that_is_polled_briefly():
     assert briefly_polled(seen) == [db3, db4]
     assert briefly_polled(seen.with_poll(db2, polled(backup="runs a backup"))) == [db2, db4]
     assert briefly_polled(seen.with_poll(DB1, LastPoll(error="lost"))) == []
+
+
+@pytest.mark.parametrize(
+    ("small", "large", "was_full", "full"),
+    [
+        pytest.param(14, 14, (), (), id="both have room"),
+        pytest.param(15, 15, (), (DB2,), id="the small one is nearly full"),
+        pytest.param(14, 50, (DB2,), (DB2,), id="it does not flap"),
+        pytest.param(12, 50, (DB2,), (), id="it returns"),
+        pytest.param(5, 900, (), (DB3,), id="the large one is nearly full"),
+        pytest.param(15, 900, (DB2,), (), id="both use their last connections"),
+        pytest.param(20, 999, (), (DB2,), id="only one has any left"),
+        pytest.param(21, 1000, (DB2,), (), id="both are full"),
+    ],
+)
+def test_replica_near_max_connections_gets_no_new_readers_while_another_has_room(small, large, was_full, full):
+    polls = {DB2: polled(connections=small, max_connections=20), DB3: polled(connections=large, max_connections=1000)}
+    route = ReadRoute(3, dict.fromkeys(map(str, polls), READERS[str(DB2)]), tuple(map(str, was_full)))
+    seen = observation({DB1: SOURCE, **polls}, metadata=Metadata.read_route.to(route))
+    assert decide_readers(seen) == route.servers
+    assert full_readers(seen, route.servers) == tuple(map(str, full))
+    assert readers_with_room(seen.metadata).keys() == route.servers.keys() - route.full
+    assert current_routes(seen.config, seen.state).full == route.full
+    assert server_health(seen)[1].full is (bool(was_full) or small >= 20)
+
+
+DEAD = replace(GONE, has_left=True)
+CAUGHT_UP = replace(GOOD, lag=AppliedLag(0, 0))
+
+
+def silent(seconds):
+    return replace(GONE, found=Found.SILENCE, silence=seconds, longest_silence=seconds)
+
+
+def without_source(outage, metadata, **settings):
+    seen = observed(CAUGHT_UP, metadata, **settings).with_poll(DB1, replace(SOURCE, error="lost", age=100))
+    return replace(seen, outage=outage, reader=RECONNECTING)
+
+
+@pytest.mark.parametrize(
+    ("outage", "metadata", "settings", "stays"),
+    [
+        (None, PROTECTED, {}, True),
+        (silent(9), PROTECTED, {}, True),
+        (silent(11), PROTECTED, {}, False),
+        (silent(11), PROTECTED, {"max_read_lag": 30}, True),
+        (silent(4), PROTECTED, {"max_read_lag": 1}, True),
+        (silent(35), PROTECTED, {"mode": "automatic"}, True),
+        (silent(61), PROTECTED, {"mode": "automatic"}, False),
+        (silent(11), {}, {"mode": "automatic"}, False),
+        (replace(DEAD, candidate_reaches=True, silence=11), PROTECTED, {}, False),
+    ],
+)
+def test_lag_is_unknown_while_the_source_may_commit_without_the_cluster(outage, metadata, settings, stays):
+    seen = without_source(outage, metadata | ROUTED, **settings)
+    assert decide_readers(seen) == (READERS if stays else {})
+    assert decide_readers(without_source(outage, metadata, **settings)) == {}
+    assert server_health(seen)[1].applied_lag_seconds is None
+    assert Reason.WAS_PROTECTED not in protection(seen, []).reasons
+
+
+def test_reads_go_on_while_the_source_is_dead_drained_or_being_replaced():
+    promoting = Metadata.promotion.to(Promotion(1, str(DB3), str(DB1)))
+    drained = LastPoll(source_status(is_drained=True), error="lost")
+    for seen in (
+        without_source(DEAD, PROTECTED),
+        without_source(silent(100), promoting),
+        without_source(silent(100), PROTECTED).with_poll(DB1, drained),
+    ):
+        assert decide_readers(seen) == READERS
+        assert server_health(seen)[1].applied_lag_seconds == 0
+
+
+def test_withdrawn_source_may_be_routed_by_hand_until_a_promotion_begins():
+    withdrawn = Metadata.writable.to(Writable("", away=str(DB1)))
+    promoting = Metadata.promotion.to(Promotion(1, str(DB2), str(DB1)))
+    for metadata, away in (({}, None), (withdrawn, str(DB1)), (withdrawn | promoting, None)):
+        seen = observed(GOOD, metadata)
+        assert current_routes(seen.config, seen.state).away == away
+
+
+def test_status_promises_a_lossless_failover_only_if_the_leader_saw_the_source_die():
+    seen = without_source(DEAD, PROTECTED)
+    assert Reason.WAS_PROTECTED in protection(seen, []).reasons
+    cut_off_first = replace(seen, outage=replace(DEAD, longest_silence=45))
+    never_polled = seen.with_poll(DB1, LastPoll(error="lost"))
+    for unsure in (cut_off_first, never_polled):
+        assert Reason.LAST_SEEN_PROTECTED in protection(unsure, []).reasons
+
+
+def test_lag_of_the_log_counts_unless_commits_wait_for_the_cluster():
+    ahead = replace(SOURCE, log_lag=AppliedLag(20, 21))
+    seen = observed(CAUGHT_UP, ROUTED).with_poll(DB1, ahead)
+    assert decide_readers(seen) == {}
+    assert server_health(seen)[1].applied_lag_seconds == 20
+    assert decide_readers(observed(CAUGHT_UP, PROTECTED).with_poll(DB1, ahead)) == READERS
+
+
+@pytest.mark.parametrize(("polled_at", "readers"), [(100.5, {}), (101.5, READERS)])
+def test_replica_joins_only_with_the_transactions_that_reached_the_log_late(polled_at, readers):
+    seen = observed(replace(GOOD, at=polled_at)).with_poll(DB1, replace(SOURCE, backlog_at=100))
+    assert decide_readers(seen) == readers
 
 
 def lag_of(meter, applied):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from copy import copy
 from dataclasses import replace
 
 import pytest
@@ -14,10 +16,12 @@ from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES, ChannelStatus,
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
 from kingbus_node.failover.nodes import INFO_SERVE, node_addresses, replica_address
-from kingbus_node.failover.repoint import addresses_to_try, repoint
+from kingbus_node.failover.repoint import Repointer, addresses_to_try, repoint
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.store.metadata import Metadata
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
 
 SOURCE = {"endpoints": [str(DB1)], "user": "kingbus", "failover": {"mode": "manual", "candidates": [str(DB2)]}}
 NODES = {"follower": "n1:3306", "dead": "n2:3306", "leader": "n3:3306", "older": "", "local": "127.0.0.1:3306"}
@@ -130,6 +134,38 @@ def test_addresses_that_hung_are_tried_last_and_the_latest_at_the_end():
     balancer = Address("balancer", 3306)
     addresses = addresses_to_try(topology(), DB2, balancer, {balancer: 20.0, Address("n3", 3306): 10.0}, urgent=True)
     assert [address.host for address in addresses] == ["n1", "n3", "balancer"]
+
+
+@pytest.mark.parametrize(
+    ("host", "rounds", "attempts"),
+    [
+        pytest.param("n1", "d" * 24, [1, 11], id="its node is down, and the first attempt fails"),
+        pytest.param("n1", "u" * 24, [10], id="its node is up"),
+        pytest.param("n1", "ddu" * 6, [], id="its node is only slow"),
+        pytest.param("n1", "ddedu", [], id="another term begins"),
+        pytest.param("balancer", "d" * 24, [10], id="behind a load balancer"),
+    ],
+)
+def test_replica_is_repointed_after_a_second_only_if_its_node_stays_down(monkeypatch, host, rounds, attempts):
+    """Each letter of `rounds` is half a second: the node is up, down, or down after an election."""
+    leader = Leader({})
+    leader.server.status = replica(host)
+    repointer = Repointer(leader)
+    tried = []
+
+    def fail(*_, **__):
+        tried.append(runtime.monotonic())
+        raise CommandRejected("it reaches no node")
+
+    monkeypatch.setattr("kingbus_node.failover.repoint.repoint", fail)
+    for number, letter in enumerate(rounds):
+        monkeypatch.setattr(runtime, "monotonic", lambda now=number / 2: now)
+        leader.members[1] = member("n1", reachable=letter == "u")
+        if letter == "e":
+            leader.term = copy(leader.term)
+        with suppress(CommandRejected):
+            repointer.check(leader.term, leader.observe(), DB2, leader.server.status, urgent=False)
+    assert tried == attempts
 
 
 def test_repointing_remembers_an_address_that_hung():

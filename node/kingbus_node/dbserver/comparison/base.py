@@ -54,7 +54,7 @@ class Comparison(ABC):
         """
 
     @abstractmethod
-    def unapplied(self, *, ignore_unknown_domains: bool = False) -> ExecutedSet:
+    def unapplied(self, *, deleted_domains: Collection[int] = ()) -> ExecutedSet:
         """Return `missing`, and the log's transactions that the server is still committing."""
 
     @abstractmethod

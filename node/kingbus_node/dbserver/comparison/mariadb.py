@@ -45,8 +45,8 @@ class MariadbComparison(Comparison):
             excused = unknown.intersection(deleted_domains)
         return MariadbState(gtid for gtid in behind if gtid.domain not in excused)
 
-    def unapplied(self, *, ignore_unknown_domains: bool = False) -> MariadbState:
-        return self.missing(ignore_unknown_domains=ignore_unknown_domains)
+    def unapplied(self, *, deleted_domains: Collection[int] = ()) -> MariadbState:
+        return self.missing(deleted_domains=deleted_domains)
 
     def lost_own_writes(self, identity: ServerIdentity) -> MariadbState:
         # gtid_slave_pos proves nothing here: a replica moves it past the events that it skips as its own.

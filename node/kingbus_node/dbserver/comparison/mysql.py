@@ -31,7 +31,7 @@ class MysqlComparison(Comparison):
     def missing(self, *, deleted_domains: Collection[int] = (), ignore_unknown_domains: bool = False) -> GtidSet:
         return self.unapplied() - self._server.committing
 
-    def unapplied(self, *, ignore_unknown_domains: bool = False) -> GtidSet:
+    def unapplied(self, *, deleted_domains: Collection[int] = ()) -> GtidSet:
         return self._log - self._executed
 
     def lost_own_writes(self, identity: ServerIdentity) -> GtidSet:

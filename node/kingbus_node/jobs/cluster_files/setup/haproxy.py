@@ -34,6 +34,7 @@ _TEMPLATE: Final = """\
 #   proc.tried    since when connections to the source have not succeeded, in milliseconds
 #   proc.manual   the server that an administrator has named; see "Route by hand" in the Kingbus manual
 #   proc.readers  the replicas that take reads
+#   proc.full     those of them that are near max_connections, and get no new sessions
 #   proc.checked  when that list was last confirmed, with every other server marked as DOWN, in seconds
 #   proc.fallback "none" if reads must not go to the source
 global
@@ -101,7 +102,7 @@ listen nodes
   bind 127.0.0.1:8079 thread 1
   mode http
   timeout server 3s
-  # Use the server that an administrator has named only if no node with a quorum has answered for 3 seconds.
+  # Use the server that an administrator has named if no node with a quorum has answered for 3 seconds.
   http-request set-var(proc.source) var(proc.manual) if { date,sub(proc.heard) ge 3 }
   # Answer the checks of the backend `source`. Every server but the source fails, which closes its sessions.
   http-request return status 503 if { path /keep } { req.hdr(name),strcmp(proc.source) -m bool }
@@ -162,6 +163,38 @@ _TLS: Final = f"""\
 {_NO_SNI}  # kingbus.crt is a copy of cluster/certs/ca.crt.
   default-server ssl verify required ca-file /etc/haproxy/kingbus.crt
 """
+_FULL_REPLICAS: Final = {
+    "http-check send uri /read hdr name %[srv_name]": """\
+  http-check send uri /read hdr name %[srv_name]
+  # A server that is in proc.full keeps its sessions, but gets no new ones.
+  http-check disable-on-404
+""",
+    "http-request return status 503 if { path /read } { var(proc.readers) -m found } !reader": """\
+  http-request return status 503 if { path /read } { var(proc.readers) -m found } !reader
+  http-request set-header full %[var(proc.full)] if { path /read }
+  http-request return status 404 if { path /read } { req.hdr(full),strcmp(txn.name) eq 0 }
+""",
+    "http-response set-var(txn.readers) res.hdr_val(kingbus-reader-count)": """\
+  http-response set-var(txn.readers) res.hdr_val(kingbus-reader-count)
+  # The next two headers come only while some replica is full. `nbsrv` does not count such a server.
+  http-response set-var(txn.readers) res.hdr_val(kingbus-open-count)
+  http-response set-var(proc.full) res.fhdr(kingbus-full-readers)
+  http-response unset-var(proc.full) if { var(txn.readers) -m found } !{ res.hdr(kingbus-full-readers) -m found }
+""",
+}
+_CUT_OFF_SOURCE: Final = {
+    "http-response set-var(proc.source) res.hdr(kingbus-source)": """\
+  # An administrator may also name the source while the nodes have a quorum, but cannot find it at its address.
+  acl by_hand res.hdr(kingbus-away),strcmp(proc.manual) eq 0
+  http-response set-var(proc.source) var(proc.manual) if by_hand
+  http-response set-var(proc.source) res.hdr(kingbus-source) unless by_hand
+""",
+    "http-response unset-var(proc.manual)": "  http-response unset-var(proc.manual) unless by_hand\n",
+}
+_AMENDMENTS: Final = {"var(proc.full)": _FULL_REPLICAS, "kingbus-away": _CUT_OFF_SOURCE}
+"""Replacements for lines of `_TEMPLATE`, kept apart so that the files of earlier releases get them too. Each key is a
+text that shows that a file has that amendment.
+"""
 _NEEDS_ROOT: Final = frozenset(("usesrc", "namespace", "external-check"))
 _LIST: Final = re.compile(r"(?<=/route\?servers=)[\w.:,-]*")
 _SECTION: Final = re.compile(r"\s*(?:(?:listen|backend)\s+([\w.:-]+)|(global|frontend|defaults|peers|ring|userlist)\b)")
@@ -170,7 +203,8 @@ _SECTION: Final = re.compile(r"\s*(?:(?:listen|backend)\s+([\w.:-]+)|(global|fro
 def configuration(servers: Sequence[Address], nodes: Sequence[Address], *, tls: bool) -> str:
     """Return the configuration for these database servers, and the admin APIs of these nodes."""
     return (
-        _TEMPLATE.replace("@FORMAT@", _FORMAT)
+        _amended(_TEMPLATE)
+        .replace("@FORMAT@", _FORMAT)
         .replace("@DROP_ROOT@", _DROP_ROOT)
         .replace("@MISSING_HOSTS@", _MISSING_HOSTS)
         .replace("@SERVERS@", "".join(map(_line, servers)))
@@ -220,8 +254,17 @@ def update(text: str, servers: Sequence[Address], nodes: Sequence[Address]) -> s
         lines[end:end] = wanted.values()
     _repair(lines)
     names = ",".join(_server_lines(lines, "source").values())
-    updated, count = _LIST.subn(names, "".join(lines))
+    updated, count = _LIST.subn(names, _amended("".join(lines)))
     return updated if count else None
+
+
+def _amended(text: str) -> str:
+    """Apply the `_AMENDMENTS` that a file lacks. Skip one if a line of it was edited: its rules work only together."""
+    for sign, replacements in _AMENDMENTS.items():
+        lines = text.splitlines(keepends=True)
+        if sign not in text and replacements.keys() <= {line.strip() for line in lines}:
+            text = "".join(replacements.get(line.strip(), line) for line in lines)
+    return text
 
 
 def _repair(lines: list[str]) -> None:
