@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -32,13 +33,21 @@ def check_source(session: DbaSession, cluster: ClusterView) -> None:
         )
     check_writable(session)
     comparison = compare(read_gtids(session).executed, cluster.state)
-    if missing := comparison.missing(ignore_unknown_domains=True):
+    if missing := comparison.missing(deleted_domains=_other_domains(session, cluster)):
         raise OperationError(
             f"{address} lacks transactions that the cluster has ({missing}): it is a copy of the source, or was reset. "
             "See `kingbus status`",
             Reason.POSITION,
         )
     check_history(cluster.binlogs.read_from_gtid, cluster.state, session.login, address)
+
+
+def _other_domains(session: DbaSession, cluster: ClusterView) -> set[int]:
+    """Return the log's MariaDB domains that the source may have deleted: all but the one in which it writes."""
+    log_gtids = cluster.state.executed
+    if not isinstance(log_gtids, MariadbState):
+        return set()
+    return log_gtids.position().keys() - {int(session.required_value("SELECT @@GLOBAL.gtid_domain_id"))}
 
 
 def check_writable(session: DbaSession) -> None:
