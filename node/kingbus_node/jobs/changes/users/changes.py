@@ -32,7 +32,8 @@ from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.suggestions import suggest
 
 _FILTER_STEPS: Final = (
-    "If you add a table to its filter, its replicas and CDC tools get only the later changes to that table: see "
+    "If you add a table to its filter, its replicas and CDC tools get only the later changes to that table. "
+    "Before you take one away, remove it from Debezium's or Flink CDC's own list, or they can skip rows: see "
     "docs/reference/filters.md#changing-a-filter"
 )
 
