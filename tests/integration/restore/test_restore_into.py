@@ -6,6 +6,7 @@ import gzip
 import signal
 import subprocess
 from contextlib import closing
+from dataclasses import replace
 from datetime import datetime
 from unittest import mock
 
@@ -16,13 +17,17 @@ from support.servers.archives import last_gtid
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import RELEASES, ArchivedSource, channels, interrupt_at, reason
 
+from kingbus_node.archive.backups import BackupStore
+from kingbus_node.archive.ranges import end_state
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.cluster.filtered_replicas import Doubt, with_doubt
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.position import reset_gtids
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import PROVISION_LOCK
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import table_sums
@@ -161,6 +166,30 @@ def test_newest_backup_is_chosen_unless_it_has_a_skipped_transaction(accident: A
     assert reason(accident.restore, server, skip=[accident.drop], backup=accident.second) is Reason.SKIP
     for gtid in (accident.last, "7", last_gtid(accident.source, 5)):
         assert reason(accident.restore, server, accident.drop, skip=[gtid]) is Reason.SKIP
+
+
+@pytest.mark.long(but="mariadb-10.11")
+def test_backup_of_a_server_that_differs_is_loaded_only_on_request(accident: Accident, monkeypatch) -> None:
+    server = accident.empty_server()
+    replica = ServerIdentity(77, "" if server.flavor is Flavor.MARIADB else "3e11fa47-71ca-11e1-9e33-c80aa9429562")
+    of_replica = {accident.second}
+    get_backup = BackupStore.get
+
+    def relabeled(store, backup_id):
+        backup = get_backup(store, backup_id)
+        return replace(backup, server_name=replica.name) if backup_id in of_replica else backup
+
+    def marked_end(catalog):
+        state = end_state(catalog)
+        return replace(state, metadata=state.metadata | with_doubt(state.metadata, replica.key, Doubt.DIFFERS))
+
+    monkeypatch.setattr(BackupStore, "get", relabeled)
+    assert accident.restore(server, dry_run=True).dump.name == accident.second
+    monkeypatch.setattr("kingbus_node.jobs.recovery.restore.choose_dump.end_state", marked_end)
+    assert accident.restore(server, dry_run=True).dump.name == accident.first
+    of_replica.add(accident.first)
+    assert reason(accident.restore, server) is Reason.BACKUP
+    assert accident.restore(server, backup=accident.second, dry_run=True).dump.name == accident.second
 
 
 def test_skipped_transactions_leave_temporary_tables_open(accident: Accident) -> None:

@@ -14,11 +14,13 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import KeysError, ObjectError, ObjectMetadata
 from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup, with_verifications
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import version_number
+from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.fingerprints.model import Fingerprints
 from kingbus_node.jobs.copies.accounts import check_series
 from kingbus_node.jobs.copies.clone import StoredClone, clone_obstacle, damaged_backup
@@ -146,6 +148,22 @@ def _if_usable(examine: Callable[[], tuple[ListedBackup, _Chosen]], session: Dba
             session.observer.note_once(f"A dump is used, because {error}.")
         return None
     return None if item.state is BackupState.UNLOADABLE else chosen
+
+
+def is_of_differing_server(backup: Backup, state: LogState) -> bool:
+    """Return whether the server that was backed up differs from the source. Nothing tells since when it does."""
+    return is_of_replica(backup, state) and find_doubt(state.metadata, _identity_key(backup)) is Doubt.DIFFERS
+
+
+def is_of_replica(backup: Backup, state: LogState) -> bool:
+    """Return whether a backup is known to be of another server than the source of `state`."""
+    return bool(backup.server_name) and _identity_key(backup) != state.metadata.source.identity
+
+
+def _identity_key(backup: Backup) -> str:
+    name = backup.server_name
+    identity = ServerIdentity(int(name), "") if backup.flavor is Flavor.MARIADB else ServerIdentity(0, name)
+    return identity.key
 
 
 def unusable(item: ListedBackup) -> OperationError:

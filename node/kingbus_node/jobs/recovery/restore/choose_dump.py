@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from kingbus_node.archive.backups import Backup, is_backup_id
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.format import ObjectError
 from kingbus_node.archive.positions import has_position
+from kingbus_node.archive.ranges import end_state
 from kingbus_node.archive.usable_backups import ListedBackup, covers
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
@@ -16,13 +19,14 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.jobs.copies.accounts import check_series
-from kingbus_node.jobs.copies.backups import BackupGoal, choose_backup, unusable
+from kingbus_node.jobs.copies.backups import BackupGoal, choose_backup, is_of_differing_server, is_of_replica, unusable
 from kingbus_node.jobs.copies.clone import StoredClone
 from kingbus_node.jobs.copies.dump_file import DumpFile
 from kingbus_node.jobs.copies.fill import SqlDump
 from kingbus_node.jobs.recovery.restore.served_log import Restore
 from kingbus_node.jobs.recovery.restore.start import ReplayStart, find_replay_start, has_passed
 from kingbus_node.source.abandoned import with_abandoned
+from kingbus_node.store.state import LogState
 
 
 class PartialDump(SqlDump):
@@ -58,6 +62,19 @@ def choose_dump(
         kind = PartialDump if file.partial else SqlDump
         return kind(file.path.name, file.size, None, file.chunks, file.version), start
 
+    newest_state = cache(partial(_newest_state, restore))
+
+    def check_origin(backup: Backup) -> None:
+        if not is_of_replica(backup, restore.state):
+            return
+        if not any(is_of_differing_server(backup, state) for state in (restore.state, newest_state())):
+            return
+        problem = f"backup {backup.id} is of {backup.server}, which differs from the source, so it may have wrong rows"
+        if wanted is None:
+            session.observer.note_once(f"Skipping the backups of {backup.server}, which differs from the source.")
+            raise OperationError(f"{problem}. A restore loads it with --backup {backup.id}", Reason.BACKUP)
+        session.observer.note_once(f"Warning: {problem}.")
+
     def find_start(item: ListedBackup, backup: Backup) -> ReplayStart:
         if item.range is None:
             raise unusable(item)
@@ -65,6 +82,7 @@ def choose_dump(
             raise _does_not_lead_there(backup)
         gtids = with_abandoned(backup.at_most, restore.state)
         start = _start(restore, gtids, f"backup {item.id}", skipped, FilePosition.match(backup.position))
+        check_origin(backup)
         if backup.at_least == backup.at_most:
             return start
         return _start(restore, with_abandoned(backup.at_least, restore.state), f"backup {item.id}", skipped)
@@ -77,6 +95,14 @@ def choose_dump(
     time = None if restore.end is None else max(restore.state.timestamp, (restore.target.timestamp or 0) / 1e6)
     goal = BackupGoal(restore.state, time, partial(_check_manifest, restore))
     return choose_backup(restore.catalog, session, wanted, find_start, if_none, goal, clone_login)
+
+
+def _newest_state(restore: Restore) -> LogState:
+    """Return the archive's last state. A difference is often found long after it arose, and so after the target."""
+    try:
+        return end_state(restore.catalog)
+    except (ObjectError, ColdObjectError):  # an object after the target must not prevent a restore
+        return restore.state
 
 
 def _check_manifest(restore: Restore, backup: Backup) -> None:
