@@ -17,6 +17,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.errors import ContentionError, OperationError
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.sql_dump import readers
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.binlog_files import read_binlog_end
 from kingbus_node.dbserver.facts.logged_statements import read_logged_statements
@@ -28,6 +29,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caug
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies.blocking import DumpGuard
 from kingbus_node.jobs.copies.dump import Dump
+from kingbus_node.jobs.copies.dump_gaps import has_replicated_temporary_tables
 from kingbus_node.util.addresses import Address
 
 SWAP = "RENAME TABLE shop.a TO shop.c, shop.b TO shop.a, shop.c TO shop.b"
@@ -222,6 +224,51 @@ def test_ddl_on_a_replica_that_does_not_log_it_fails_the_dump(server: Server, po
         wait_caught_up(server, replica)
         with pytest.raises(OperationError, match=r"ALTER DB was run.*_updates is off"):
             read(dump)
+
+
+@pytest.mark.long(but="mariadb-10.11")
+@pytest.mark.parametrize("release", SOURCE.values())
+def test_dump_waits_for_replicated_temporary_tables_or_warns(release: str, pool: Pool, monkeypatch) -> None:
+    source = pool.server(release)
+    replica = pool.server(release)
+    replicate(replica, Upstream(source.port))
+    with closing(source.connect()) as client:
+        client.query("SET binlog_format = STATEMENT")
+        client.query("CREATE DATABASE shop")
+        client.query("CREATE TEMPORARY TABLE shop.cart (n INT)")
+        wait_caught_up(source, replica)
+        monkeypatch.setattr("kingbus_node.jobs.copies.dump._TEMPORARY_WAIT", 0)
+        with dump_of(replica, "root") as dump:
+            read(dump)
+        assert "lacks the temporary tables" in dump.warnings[0]
+
+        def drop_once_seen(connection) -> bool:
+            if is_open := has_replicated_temporary_tables(connection):
+                client.query("DROP TEMPORARY TABLE shop.cart")
+                wait_caught_up(source, replica)
+            return is_open
+
+        monkeypatch.setattr("kingbus_node.jobs.copies.dump._TEMPORARY_WAIT", 60)
+        monkeypatch.setattr("kingbus_node.jobs.copies.dump.has_replicated_temporary_tables", drop_once_seen)
+        with dump_of(replica, "root") as dump:
+            read(dump)
+        assert dump.warnings == []
+
+
+def test_dump_names_the_objects_in_sys_and_the_history_that_it_lacks(server: Server, monkeypatch) -> None:
+    server.sql("CREATE DATABASE IF NOT EXISTS sys", "CREATE TABLE sys.notes (n INT)", "CREATE PROCEDURE sys.own() DO 1")
+    expected = ["lacks sys.notes, sys.own, because"]
+    if server.flavor is Flavor.MARIADB:
+        monkeypatch.setattr(Dialect, "can_load_history", False)  # as before 10.11
+        server.sql("CREATE TABLE shop.prices (n INT) WITH SYSTEM VERSIONING")
+        expected.insert(0, "shop.prices, but not its history")
+    try:
+        with dump_of(server) as dump:
+            read(dump)
+    finally:
+        server.sql("DROP TABLE IF EXISTS sys.notes, shop.prices", "DROP PROCEDURE sys.own")
+    for text, warning in zip(expected, dump.warnings, strict=True):
+        assert text in warning
 
 
 def test_dump_reads_no_binlog_unless_ddl_has_run(server: Server, monkeypatch) -> None:

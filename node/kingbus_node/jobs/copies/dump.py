@@ -46,16 +46,18 @@ from kingbus_node.dbserver.fingerprints.snapshot import Snapshot
 from kingbus_node.dbserver.fingerprints.take import take_fingerprints
 from kingbus_node.dbserver.open_tables import await_flushable
 from kingbus_node.jobs.copies.blocking import DumpGuard, kept_locks_advice
+from kingbus_node.jobs.copies.dump_gaps import has_replicated_temporary_tables, sys_warnings, temporary_tables_warning
 from kingbus_node.jobs.copies.dump_ranges import split_table
 from kingbus_node.jobs.copies.dump_source import check_copyable, read_data_position
 from kingbus_node.jobs.copies.dump_watch import DumpWatch, find_binlog_obstacle
 from kingbus_node.jobs.copies.fill_options import MAX_BLOCKING_TIME
 from kingbus_node.jobs.copies.loading import DEFAULT_CONNECTIONS
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.waiting import polling
+from kingbus_node.util.waiting import polling, wait_until
 
 _LOCK_WAIT: Final = 5  # seconds for which writes may queue behind our request for the lock
 _FLUSHABLE_WAIT: Final = 10.0  # seconds for long statements to end before that request; nobody queues meanwhile
+_TEMPORARY_WAIT: Final = 5.0  # likewise, for a replica's applier to drop its temporary tables
 _IDLE_LIMIT: Final = 30  # seconds after which the server releases the lock by itself, should this process be stopped
 _QUERY_TIMEOUT: Final = 86_400.0  # CHECKSUM TABLE reads a whole table
 _ATTEMPTS: Final = 20
@@ -121,6 +123,7 @@ class Dump:
         """The warnings for the user, once `chunks` has ended."""
         self.omissions: list[str] = []
         """Likewise, the sentences about a provider's objects that it lacks. Loading the dump shows them too."""
+        self._lacks_temporary_tables = False
         self._login = login
         self._address = address
         with contextlib.closing(login.connect(address)) as connection:
@@ -130,8 +133,11 @@ class Dump:
             if not self._grants.has("RELOAD"):
                 self._check_privileges_without_lock(connection)
             check_copyable(connection, address, by_position=by_position)
+            self._sys_warnings = list(sys_warnings(connection))
             self._binlog_obstacle = find_binlog_obstacle(connection, self._grants)
-            ignored = {pattern for channel in read_channels(connection) for pattern in channel.ignored_provider_tables}
+            channels = read_channels(connection)
+            self._is_replica = bool(channels)
+            ignored = {pattern for channel in channels for pattern in channel.ignored_provider_tables}
             self._managed = ManagedCopy(ignored=ignored) if ignored or read_provider(connection) else None
 
     def __enter__(self) -> Self:
@@ -176,6 +182,7 @@ class Dump:
             )
             self._guard.start()
             stack.callback(self._guard.stop)
+            wait_until(lambda: not self._has_temporary_tables(connection), _TEMPORARY_WAIT, _RETRY_DELAY)
             self._watch = DumpWatch(connection, self._binlog_obstacle)
             connection.set_timeout(_IDLE_LIMIT)
             connection.query(f"SET SESSION lock_wait_timeout = {self._lock_wait}, wait_timeout = {_IDLE_LIMIT}")
@@ -218,7 +225,9 @@ class Dump:
                     f"{expected} in the same snapshot. Run CHECK TABLE on it, and try again with --connections 1"
                 )
         self.fingerprints, self.omissions = fingerprints, script.omissions
-        self.warnings += script.warnings
+        self.warnings += [*script.warnings, *self._sys_warnings]
+        if self._lacks_temporary_tables:
+            self.warnings.append(temporary_tables_warning(self._address))
         if self._session.held.keeps_locks and self._managed is None:  # a provider does not grant the privilege
             self.warnings.append(kept_locks_advice(self._session.dialect.skip_binlog_privilege, self._grants))
 
@@ -313,6 +322,9 @@ class Dump:
             time.sleep(_RETRY_DELAY)
         return obstacle
 
+    def _has_temporary_tables(self, connection: ServerConnection) -> bool:
+        return self._is_replica and has_replicated_temporary_tables(connection)
+
     def _block_commits(self, connection: ServerConnection) -> bool:
         """Take the global read lock. Return False to do without it."""
         waits_for_readers = connection.dialect.read_lock_waits_for_readers
@@ -388,6 +400,7 @@ class Dump:
         # The lock does not stop XA PREPARE on every release, and MariaDB updates its position after the commit.
         if has_prepared_xa(connection):
             return _Obstacle.XA
+        self._lacks_temporary_tables = self._has_temporary_tables(connection)
         is_committing = not is_locked and may_be_committing(connection)
         return moved if is_committing or self._has_moved(connection) else None
 

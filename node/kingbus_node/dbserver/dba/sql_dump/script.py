@@ -199,6 +199,11 @@ class DumpScript:
                 statement = statement.replace(f"\n){_SYSTEM_TABLESPACE}", "\n)", 1)
             comment = f"\n--\n-- Table structure for table {' '.join(quote_name(name).splitlines())}\n--\n\n"
             yield to_bytes(f"{comment}DROP TABLE IF EXISTS {quote_name(name)};\n{statement};\n")
+            if table.definition.is_versioned and not self._session.dialect.can_load_history:
+                self.warnings.append(
+                    f"The dump has the current rows of {table}, but not its history, which needs MariaDB 10.11. Use a "
+                    "physical tool, as with `kingbus backup create --command`."
+                )
             if table.columns:
                 yield from self._rows(table, zone_condition(table, statement))
 
