@@ -23,6 +23,7 @@ from kingbus_node.config.schema import AdminSettings
 from kingbus_node.dbserver.semi_sync_dumps import _lock_names
 from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.jobs.copies.inventory import Inventory
+from kingbus_node.jobs.copies.plugin_settings import INSTALL_LOCK, RECORD_PREFIX, RECORD_VARIABLE
 from kingbus_node.jobs.recovery.backup.abandoned_clone import _DONOR_LOCK, _WATCHER_LOCK
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -118,6 +119,10 @@ def test_modules_started_by_name_keep_their_paths(module):
 
 def test_named_locks_by_which_a_leader_finds_its_predecessor_keep_their_names():
     assert (_lock_names("UUID")[0], rewind_tag("UUID")) == ("kingbus.dump.UUID.0", "kingbus.rewind.UUID")
+
+
+def test_record_of_settings_that_are_set_aside_keeps_its_names():
+    assert (RECORD_VARIABLE, RECORD_PREFIX, INSTALL_LOCK) == ("report_password", "kingbus settings ", "kingbus.plugins")
 
 
 def test_named_locks_by_which_a_backup_finds_an_abandoned_clone_keep_their_names():

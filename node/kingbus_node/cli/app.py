@@ -91,9 +91,13 @@ class _LazyGroup(click.Group):
         except click.UsageError:
             raise  # it quotes only the user's own input
         except (click.ClickException, AdminError) as error:
+            from kingbus_node.cli.job import WorkLeftError
             from kingbus_node.cli.output import printable
 
-            raise click.ClickException(printable(str(error), lines=True)) from error
+            message = printable(str(error), lines=True)
+            if isinstance(error, WorkLeftError):
+                raise WorkLeftError(message) from error
+            raise click.ClickException(message) from error
 
 
 def _keep_whole_summaries(command: click.Command) -> None:

@@ -12,10 +12,10 @@ import click
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import discard_unlogged_option, fill_options, gtid_position_option
-from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import Duration, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome, print_result, printable
-from kingbus_node.cli.prepare import WORK_LEFT, failover_option, ignore_replica_option, rejoin_option, replica_option
+from kingbus_node.cli.prepare import failover_option, ignore_replica_option, rejoin_option, replica_option
 from kingbus_node.cli.replicas import account_options
 from kingbus_node.cli.source_rejoin import exit_if_refused
 from kingbus_node.jobs.copies.fill_options import FillOptions

@@ -12,10 +12,9 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, default_directory, directory_option
 from kingbus_node.cli.output import Format, Report, output_option, print_data, printable, show, text
-from kingbus_node.cli.prepare import WORK_LEFT
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.cluster_files.check import Findings

@@ -11,10 +11,9 @@ import click
 from kingbus_node.cli.aliases import FAILOVER_ALIASES
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
-from kingbus_node.cli.prepare import WORK_LEFT
 from kingbus_node.cli.source import source
 from kingbus_node.util.suggestions import suggest
 

@@ -22,11 +22,19 @@ if TYPE_CHECKING:
     from kingbus_node.jobs.cluster_files.location import ClusterDirectory
     from kingbus_node.jobs.context import JobContext
 
+WORK_LEFT: Final = 3
+"""The exit code if a server needs a restart, or another change that is left to the DBA."""
 DRY_RUN_END: Final = "-- This was a dry run: nothing was changed."
 LOCATION: Final[ContextVar[Callable[[Path, Path | None], ClusterDirectory]]] = ContextVar("location")
 """Returns the cluster that --to and --config name, if that is no directory. ``kubectl kingbus`` sets it."""
 ADAPT: Final[ContextVar[Callable[[JobContext], JobContext]]] = ContextVar("adapt", default=lambda context: context)
 """Changes a job's context. ``kubectl kingbus`` sets it where a Kubernetes Job does the work, or a part of it."""
+
+
+class WorkLeftError(click.ClickException):
+    """A refusal that names the manual steps after which the command will work."""
+
+    exit_code = WORK_LEFT
 
 
 @dataclass(frozen=True)
@@ -87,6 +95,8 @@ class JobOptions:
             advice = f". {again}" if isinstance(error, Disconnected) else ""
             raise click.ClickException(printable(f"{where}{error}{advice}")) from error
         except (OperationError, AdminError, ConfigError, StoreError, OSError) as error:
+            if isinstance(error, OperationError) and error.reason is Reason.PLUGIN:
+                raise WorkLeftError(printable(str(error))) from error
             raise click.ClickException(printable(str(error), lines=True)) from error
         if observer.prints_script:
             click.echo(DRY_RUN_END)

@@ -13,7 +13,7 @@ import click
 
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.job import JobOptions, with_job
+from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import DIRECTORY, ServerAddress, defaults_file_option, new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.cli.typed import spelling
@@ -22,9 +22,6 @@ from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
 
 if TYPE_CHECKING:
     from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
-
-WORK_LEFT: Final = 3
-"""The exit code if a server needs a restart, or another change that is left to the DBA."""
 
 
 def _user(text: str) -> str:
@@ -148,7 +145,7 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
     with job.running(server) as context:
         result = preparation.prepare_source(context, request)
         names, left = [str(one.address) for one in result.servers], list(result.work_left())
-        commands = [] if job.dry_run or result.awaits_gtids else list(_next_commands(result))
+        commands = [] if job.dry_run or result.awaits else list(_next_commands(result))
         heading = "The rest is prepared. After that:" if left else f"Prepared {', '.join(names)}. Next:"
         lines = [*left, heading, *(f"    {command}" for command in commands)] if commands else left
         print_outcome({"servers": names, "work_left": left, "next": commands}, lines, form, dry_run=job.dry_run)

@@ -14,12 +14,15 @@ from kingbus_node.api.failover import Primary, PromotionResult
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
+from kingbus_node.cli.install_plugin import install_plugin
 from kingbus_node.cli.options import all_of
 from kingbus_node.cli.output import Format, Report, numbered, output_option, printable, seconds, show, text
 from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
 from kingbus_node.cli.status import acknowledger_rows, format_endpoint, format_received, missing_rows, retention_rows
+from kingbus_node.cli.typed import spelling
+from kingbus_node.jobs.changes.shutdown_hook import shutdown_hook_advice
 
 TLS_MODES = ("disabled", "preferred", "required", "verify-ca", "verify-identity")
 
@@ -224,6 +227,8 @@ def show_primary(client: AdminClient, form: Format) -> None:
     """
     primary = client.primary()
     show(client.last_json, form, _primary_report(primary))
+    if primary.managed and form == "table":
+        click.echo(printable(f"Note: {shutdown_hook_advice(on_kubernetes=spelling().is_plugin)}"), err=True)
 
 
 @source.command("promote")
@@ -268,6 +273,7 @@ def promote_source(
 source.add_command(drain_server)
 source.add_command(rejoin_source)
 source.add_command(errant)
+source.add_command(install_plugin)
 _readmit = copy.copy(rejoin_source)  # the former name of the command
 _readmit.hidden = True
 source.add_command(_readmit, "readmit")
@@ -296,6 +302,9 @@ def _primary_report(primary: Primary) -> Report:
 
 
 def _promotion_report(result: PromotionResult) -> Report:
+    if result.to == result.former and not result.steps and not result.already_done:  # a loss there was accepted
+        outcome = f"{text(result.to)} stays the source, and becomes writable"
+        return Report().pairs({"Source": outcome, **numbered("Warning", result.warnings)})
     rows = [[step.text, "-" if step.seconds is None else f"{step.seconds:.3f}"] for step in result.steps]
     report = Report().table(("step", "seconds"), rows)
     return report.pairs(

@@ -306,7 +306,7 @@ def test_outside_tablespace_and_missing_plugin_are_named_together(site: Site, po
         "CREATE TABLESPACE near ADD DATAFILE 'near.ibd'",
     )
     refusal = site.refusal(f"--from=127.0.0.1:{server.port}")
-    assert "INSTALL PLUGIN clone" in refusal
+    assert f"source install-plugin 127.0.0.1:{server.port} clone" in refusal
     assert "tablespaces d/far. " in refusal
 
 

@@ -12,7 +12,6 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
-from kingbus_node.jobs.copies.plugins import install_risk
 from kingbus_node.util.addresses import Address
 
 
@@ -59,13 +58,3 @@ def test_install_plugin_during_polls_does_not_hang_the_server(pool, mysql):
             for _ in range(200):
                 dba.run("INSTALL PLUGIN clone SONAME 'mysql_clone.so'", "UNINSTALL PLUGIN clone", timeout=30)
         assert poll().boot == boot
-
-
-def test_only_a_persisted_variable_of_a_plugin_makes_installing_another_risky(pool, mysql):
-    server = pool.server(mysql)
-    server.sql("SET PERSIST max_connections = 99, PERSIST binlog_expire_logs_seconds = 99")
-    with log_in(server) as session:
-        assert install_risk(session, "clone") == ""
-        server.sql("INSTALL PLUGIN clone SONAME 'mysql_clone.so'", "SET PERSIST innodb_io_capacity = 300")
-        assert install_risk(session, "clone") == ""
-        assert "innodb_io_capacity" in install_risk(session, "rpl_semi_sync_source")

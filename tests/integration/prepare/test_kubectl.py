@@ -58,6 +58,7 @@ def test_servers_are_named_as_pods_know_them(pool, tmp_path: Path, monkeypatch):
     assert "-c NAME" in plugin("source prepare mysql-0.mysql", check=False).stderr
     assert "cannot forward a port" in plugin("source prepare mysql-0.mysql:1 -c orders", check=False).stderr
     assert "On db:3306" in plugin("source prepare db -c orders --dry-run").stdout
+    assert "INSTALL PLUGIN" in plugin("source install-plugin db clone --dry-run").stdout
     plugin("source prepare mysql-0.mysql --candidate mysql-1.mysql.shop.svc -c orders")
     manifest = (tmp_path / "cluster/kubernetes/binlogcluster.yaml").read_text()
     assert "host: mysql-1.mysql.shop.svc, port: 3306" in manifest
@@ -68,7 +69,7 @@ def test_servers_are_named_as_pods_know_them(pool, tmp_path: Path, monkeypatch):
     script = plugin(f"replicas add {options} --method clone --dry-run").stdout
     assert "SOURCE_HOST = 'orders-replicas.shop.svc', SOURCE_PORT = 3307" in script
     assert "'mysql-0.mysql':3306" in script  # the donor of the clone
-    assert "Warning: installing the plugin clone" in script  # `prepare` has persisted a variable of InnoDB
+    assert "RESET PERSIST IF EXISTS `innodb_flush_log_at_trx_commit`" in script  # for INSTALL PLUGIN
     assert "127.0.0.1" not in script
 
     options += f" --method dump --node 127.0.0.1:{node.port}"  # in place of the Service, which does not exist here

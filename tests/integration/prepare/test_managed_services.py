@@ -23,7 +23,7 @@ from support.servers.providers import (
     start_service,
 )
 
-from kingbus_node.cli.prepare import WORK_LEFT
+from kingbus_node.cli.job import WORK_LEFT
 from kingbus_node.config.loader import load
 from kingbus_node.dbserver.facts.binlog_retention import read_binlog_retention
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up

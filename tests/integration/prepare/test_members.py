@@ -17,7 +17,7 @@ from support.servers.preparing import (
 from support.servers.stock import StockServer
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cli.prepare import WORK_LEFT
+from kingbus_node.cli.job import WORK_LEFT
 from kingbus_node.dbserver.client.auth_plugins import pinned_keys
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure

@@ -11,7 +11,7 @@ from support.servers.preparing import CONFIGURATION, state
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.cli import main
-from kingbus_node.cli.prepare import WORK_LEFT
+from kingbus_node.cli.job import WORK_LEFT
 from kingbus_node.config.loader import load
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.demo.nodes.forwarder import Forwarder

@@ -19,7 +19,7 @@ from support.servers.chain import NO_GTIDS
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.cli import main
-from kingbus_node.cli.prepare import WORK_LEFT
+from kingbus_node.cli.job import WORK_LEFT
 from kingbus_node.config.loader import load
 from kingbus_node.dbserver.client.auth_plugins import pinned_keys
 from kingbus_node.dbserver.dba.login import ROUTE

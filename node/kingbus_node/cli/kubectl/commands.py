@@ -29,6 +29,7 @@ commands:
   source primary            show which server takes writes, and which candidates can be promoted
   source promote [HOST]     switch over or fail over to a candidate
   source prepare HOST:PORT  prepare the servers, and write the Secrets and the BinlogCluster that -c names
+  source install-plugin     install the semi-sync or clone plugin on a MySQL server
   source drain HOST:PORT    switch over and fence a server before it stops; --print kubernetes gives a preStop hook
   source rejoin HOST:PORT   make a former source a replica; * with --rewind or --rebuild
   source switch HOST:PORT   replicate from another server, and update the BinlogCluster

@@ -94,6 +94,9 @@ def _run(arguments: Sequence[str]) -> int:
     if options.manifest and not (needs and (needs.job or needs.fills)):
         fail("--manifest needs a command that runs as a Job: see `kubectl kingbus --help`")
 
+    if command == "source install-plugin":  # the BinlogCluster may not exist yet
+        with server_routes(kubectl):
+            return run_kingbus(words)
     if command == "source prepare":
         name = options.cluster or fail("expected -c NAME, the name of the BinlogCluster to write")
         words.append(f"--kubernetes={name}")

@@ -16,6 +16,7 @@ class Reason(StrEnum):
     UNFINISHED = auto()  # another command has left the server half changed
     IN_USE = auto()  # it is a source, a replica or a candidate
     SETTINGS = auto()  # it has a setting that only a restart can change
+    PLUGIN = auto()  # it lacks a plugin, whose installation could hang it
     FILTERED = auto()  # it is a filtered replica, or would become one
     NOT_EMPTY = auto()
     BACKUP = auto()  # there is no backup that can be loaded

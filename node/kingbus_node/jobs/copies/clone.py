@@ -33,7 +33,7 @@ from kingbus_node.jobs.copies.load import LOAD_LOCK, end_earlier_load
 from kingbus_node.jobs.copies.own_accounts import put_back_accounts
 from kingbus_node.jobs.copies.own_extensions import install_again, option_unknown_after_clone
 from kingbus_node.jobs.copies.own_parts import OwnParts
-from kingbus_node.jobs.copies.plugins import install_plugin, loaded_plugins, warn_of_install_risk
+from kingbus_node.jobs.copies.plugins import CLONE, install_plugin, install_risk, loaded_plugins
 from kingbus_node.jobs.copies.report import FillReport
 from kingbus_node.jobs.copies.stored_clone import read_donor
 from kingbus_node.source.abandoned import with_abandoned
@@ -41,7 +41,6 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
 
-_PLUGIN: Final = ("clone", "mysql_clone.so")
 _FOR_PLAYBACK: Final = {
     "clone_max_concurrency": "1",
     "clone_enable_compression": "OFF",
@@ -49,6 +48,11 @@ _FOR_PLAYBACK: Final = {
     "net_read_timeout": str(2 * int(LONG_PATIENCE)),  # for an outage of the store
     "max_allowed_packet": str(1 << 30),
 }
+_PROGRESS: Final = (
+    "SELECT SUM(DATA), SUM(ESTIMATE), COALESCE(SUM(STAGE = 'PAGE COPY' AND STATE = 'In Progress'), 1) "
+    "FROM performance_schema.clone_progress"
+)
+"""The bytes copied, all bytes, and whether pages may be being copied. Without performance_schema, there are no rows."""
 _ACCESS_DENIED: Final = re.compile(r"Connect failed: 1045\b")  # the recipient has a donor's error code only as text
 _ER_NO_SUPERVISOR: Final = 3707  # ER_RESTART_SERVER_FAILED: the copy is complete, and the server shuts down
 _CLONE_TIMEOUT: Final = 30 * 86_400.0
@@ -129,6 +133,8 @@ def _stored_obstacles(stored: StoredClone, recipient: DbaSession) -> Iterator[st
         yield f"{name} could run scheduled events when it restarts. Start it with --event-scheduler=OFF"
     if profile.has_channels and not recipient.can_persist and _start_value(recipient, "skip_replica_start") != "ON":
         yield f"{name} ignores persisted settings, so it would restart as a replica. Start it with --skip-replica-start"
+    if risk := install_risk(recipient, CLONE):
+        yield risk
 
 
 def _has_keyring(server: DbaSession) -> bool:
@@ -163,7 +169,7 @@ def _live_obstacles(donor: DbaSession, recipient: DbaSession) -> Iterator[str]:
     if not read_position(donor):  # they are what tells a finished clone from a failed one
         yield f"{donor.address} has no GTIDs yet"
     is_held = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
-    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and profile.has_events:
+    if is_held and CLONE.name not in loaded_plugins(donor) and profile.has_events:
         yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
     if table := donor.value(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME) FROM information_schema.TABLES WHERE ENGINE NOT IN ('InnoDB', "
@@ -227,9 +233,8 @@ def put_back(recipient: DbaSession, own: OwnParts | None, report: FillReport) ->
 
 def _copy_live(donor: DbaSession, recipient: DbaSession, mark: Sequence[str], max_blocking_time: float) -> bool:
     donor.take_on(Job.CLONE)
-    warn_of_install_risk(donor, _PLUGIN[0])
-    _install(donor)
-    _install(recipient)
+    install_plugin(donor, CLONE)
+    install_plugin(recipient, CLONE)
     login = donor.login
     _prepare(recipient, mark)
     password = login.password.decode(errors="surrogateescape")
@@ -253,7 +258,7 @@ def _copy_stored(stored: StoredClone, recipient: DbaSession, mark: Sequence[str]
         recipient.observer.note(f"Here the server runs CLONE INSTANCE, and this command sends it backup {stored.name}.")
         return True
 
-    _install(recipient)
+    install_plugin(recipient, CLONE)
     originals = {name: value for name, value in recipient.variables().items() if name in _FOR_PLAYBACK}
     change(recipient, _FOR_PLAYBACK)
     try:
@@ -283,11 +288,6 @@ def _try_connection(recipient: DbaSession, donor: CloneDonor) -> None:
                 "that address, name another with --listen, and open its port in firewalls and NetworkPolicies",
                 Reason.REPLICATION,
             ) from error
-
-
-def _install(server: DbaSession) -> None:
-    if _PLUGIN[0] not in loaded_plugins(server):
-        install_plugin(server, *_PLUGIN)
 
 
 def _prepare(recipient: DbaSession, mark: Sequence[str]) -> None:
@@ -329,11 +329,10 @@ def _run_clone(recipient: DbaSession, statement: str, guard: CloneGuard | None) 
         try:
             while not wait([copy], _POLL_INTERVAL).done:
                 recipient.tick()
+                done, total, copies_pages = (int(number or 0) for number in recipient.query(_PROGRESS)[0])
                 if guard is not None:
                     with contextlib.suppress(ServerError):  # the clone itself reports a lost donor
-                        guard.check()
-                sizes = "SELECT SUM(DATA), SUM(ESTIMATE) FROM performance_schema.clone_progress"
-                done, total = (int(size or 0) for size in recipient.query(sizes)[0])
+                        guard.check(copies_pages=bool(copies_pages))
                 if total:
                     recipient.observer.progress("Cloning", min(done, total), total)
         except ServerError:

@@ -12,7 +12,7 @@ from kingbus_node.dbserver.dba.databases import has_table
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import new_variable, quote
 from kingbus_node.dbserver.queries import Queries
-from kingbus_node.jobs.copies.plugins import install_plugin, loaded_plugins
+from kingbus_node.jobs.copies.plugins import Plugin, install_components, install_or_register, loaded_plugins
 
 _COMPONENTS: Final = "mysql.component"
 
@@ -86,10 +86,9 @@ def install_again(session: DbaSession, own: Extensions) -> list[str]:
     """Install those of its `own` extensions without which a server has restarted after a clone. Return their names."""
     lost = own.beyond(read_extensions(session)).beyond(Extensions(dict.fromkeys(loaded_plugins(session), "")))
     for name, library in lost.plugins.items():
-        install_plugin(session, name, library)
+        install_or_register(session, Plugin(name, library))
     for group in sorted({component.group for component in lost.components}):
-        urns = (quote(component.urn) for component in lost.components if component.group == group)
-        session.run(f"INSTALL COMPONENT {', '.join(urns)}")
+        install_components(session, [component.urn for component in lost.components if component.group == group])
     return lost.names
 
 

@@ -1,17 +1,43 @@
-"""Installs MySQL's plugins, outside the binlog."""
+"""Installs MySQL's plugins and components, outside the binlog and without risking a hang of the server.
+
+Functions raise ServerError and OperationError.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import run_while_read_only
 from kingbus_node.dbserver.dialect import quote
-from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.jobs.copies.plugin_settings import (
+    find_obstacle,
+    install_lock,
+    install_without_settings,
+    restore_settings,
+)
+from kingbus_node.util.suggestions import suggest
 
-_SEMI_SYNC: Final = {"rpl_semi_sync_source": "semisync_source.so", "rpl_semi_sync_master": "semisync_master.so"}
-"""The source's side of semi-sync, under its name since 8.0.26 and its older one. They exclude each other."""
-_CORE_PREFIXES: Final = {"binlog", "performance_schema"}  # variables with these plugins' names are the server's own
+
+class Plugin(NamedTuple):
+    """A row of mysql.plugin."""
+
+    name: str
+    library: str
+
+    @property
+    def variable_prefix(self) -> str:
+        return f"{self.name.lower()}_"
+
+
+CLONE: Final = Plugin("clone", "mysql_clone.so")
+SEMI_SYNC: Final = Plugin("rpl_semi_sync_source", "semisync_source.so")
+OLD_SEMI_SYNC: Final = Plugin("rpl_semi_sync_master", "semisync_master.so")
+"""The source's side of semi-sync under its only name before 8.0.26. The two exclude each other."""
+_SEMI_SYNC: Final = {plugin.name: plugin for plugin in (SEMI_SYNC, OLD_SEMI_SYNC)}
+_ARGUMENTS: Final = {CLONE: "clone", SEMI_SYNC: "semi-sync", OLD_SEMI_SYNC: "semi-sync"}  # of `source install-plugin`
 
 
 def loaded_plugins(session: DbaSession) -> set[str]:
@@ -19,32 +45,74 @@ def loaded_plugins(session: DbaSession) -> set[str]:
     return {str(name) for (name,) in session.query(query)}
 
 
-def install_risk(session: DbaSession, name: str) -> str:
-    """Return why loading a plugin could hang a server that has clients, or ''.
-
-    INSTALL PLUGIN applies the persisted variables of all plugins again, InnoDB's too. Meanwhile it takes two mutexes in
-    the opposite order to a new connection (seen on 8.4.2).
-    """
-    loaded = {plugin.lower() for plugin in loaded_plugins(session)}
-    if name in loaded:
+def install_risk(session: DbaSession, plugin: Plugin) -> str:
+    """Return why a plugin that the server lacks cannot be installed safely, and what to do instead; or ''."""
+    if plugin.name in loaded_plugins(session):
         return ""
-    prefixes = tuple(f"{plugin}_" for plugin in loaded - _CORE_PREFIXES)
-    variable = min((one for one in read_persisted(session) if one.startswith(prefixes) or "." in one), default="")
-    return variable and (
-        f"installing the plugin {name} could hang {session.address} if a client connects at that moment, because "
-        f"{variable} was set with SET PERSIST. To be safe, load the plugin with plugin-load-add in my.cnf"
+    obstacle = find_obstacle(session, [plugin.variable_prefix])
+    if not obstacle:
+        return ""
+    text = (
+        f"{session.address} could hang if a client connects while it installs the plugin {plugin.name}, because "
+        f'{obstacle}. Add the line "plugin-load-add = {plugin.library}" to [mysqld] in its my.cnf, and restart it'
+    )
+    if plugin in _ARGUMENTS:
+        command = suggest("source install-plugin", session.address, _ARGUMENTS[plugin], "--accept-hang-risk")
+        text += f". To take the risk instead, run {command}"
+    return text
+
+
+def install_plugin(session: DbaSession, plugin: Plugin, *, accepts_risk: bool = False) -> None:
+    """Load a plugin unless it is loaded, even if the server is read-only, or a dump has registered the plugin."""
+    statements = [_unregister(plugin), f"INSTALL PLUGIN {plugin.name} SONAME {quote(plugin.library)}"]
+    with install_lock(session):
+        restore_settings(session)
+        if plugin.name in loaded_plugins(session):
+            return
+        risk = install_risk(session, plugin)
+        if not risk:
+            install_without_settings(session, statements, [plugin.variable_prefix])
+        elif accepts_risk:
+            run_while_read_only(session, *statements)
+        else:
+            raise OperationError(risk, Reason.PLUGIN)
+
+
+def install_or_register(session: DbaSession, plugin: Plugin) -> None:
+    """Load a plugin if that is safe, and otherwise make the server load it at its next start."""
+    if obstacle := find_obstacle(session, [plugin.variable_prefix]):
+        run_while_read_only(session, _unregister(plugin), _register(plugin))
+        session.observer.note(
+            f"Warning: restart {session.address} to load the plugin {plugin.name}. Installing it could hang the "
+            f"server, because {obstacle}."
+        )
+    else:
+        install_plugin(session, plugin)
+
+
+def install_components(session: DbaSession, urns: Sequence[str]) -> None:
+    """Load a group of components if that is safe, and otherwise make the server load it at its next start."""
+    prefixes = [f"{urn.removeprefix('file://component_')}." for urn in urns]
+    with install_lock(session):
+        restore_settings(session)
+        obstacle = find_obstacle(session, prefixes)
+        if not obstacle:
+            install_without_settings(session, [f"INSTALL COMPONENT {', '.join(map(quote, urns))}"], prefixes)
+            return
+    group = session.value("SELECT COALESCE(MAX(component_group_id), 0) + 1 FROM mysql.component")
+    rows = ", ".join(f"({group}, {quote(urn)})" for urn in urns)
+    run_while_read_only(session, f"INSERT INTO mysql.component (component_group_id, component_urn) VALUES {rows}")
+    session.observer.note(
+        f"Warning: restart {session.address} to load {', '.join(urns)}. Installing a component could hang the server, "
+        f"because {obstacle}."
     )
 
 
-def warn_of_install_risk(session: DbaSession, name: str) -> None:
-    if risk := install_risk(session, name):
-        session.observer.note(f"Warning: {risk}.")
-
-
-def install_plugin(session: DbaSession, name: str, library: str) -> None:
-    """Load a plugin, even if the server is read-only, or a dump has registered the plugin without loading it."""
-    unregister = f"DELETE FROM mysql.plugin WHERE name = {quote(name)}"
-    run_while_read_only(session, unregister, f"INSTALL PLUGIN {name} SONAME {quote(library)}")
+def install_semi_sync(session: DbaSession, *, accepts_risk: bool = False) -> None:
+    """Load the source's side of semi-sync, turned off, on a server that lacks it."""
+    plugin = SEMI_SYNC if session.dialect.has_two_semi_sync_plugins else OLD_SEMI_SYNC
+    install_plugin(session, plugin, accepts_risk=accepts_risk)
+    session.run(f"SET GLOBAL {plugin.name}_enabled = OFF")  # an option with the prefix loose- may have set it
 
 
 def semi_sync_plugin(session: DbaSession) -> str | None:
@@ -58,10 +126,19 @@ def settle_semi_sync(session: DbaSession, loaded: str | None, copy: DbaSession, 
     """
     if not session.dialect.has_two_semi_sync_plugins:
         return
+    restore_settings(session)
     names = ", ".join(map(quote, _SEMI_SYNC))
     forget = f"DELETE FROM mysql.plugin WHERE name IN ({names})"
     if loaded is not None:
-        session.run(forget, f"INSERT INTO mysql.plugin VALUES ({quote(loaded)}, {quote(_SEMI_SYNC[loaded])})")
+        session.run(forget, _register(_SEMI_SYNC[loaded]))
     elif is_needed or copy.value(f"SELECT 1 FROM mysql.plugin WHERE name IN ({names})"):
         session.run(forget)
-        install_plugin(session, *next(iter(_SEMI_SYNC.items())))
+        install_or_register(session, SEMI_SYNC)
+
+
+def _register(plugin: Plugin) -> str:
+    return f"INSERT INTO mysql.plugin VALUES ({quote(plugin.name)}, {quote(plugin.library)})"
+
+
+def _unregister(plugin: Plugin) -> str:
+    return f"DELETE FROM mysql.plugin WHERE name = {quote(plugin.name)}"

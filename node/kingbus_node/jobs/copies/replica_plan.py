@@ -44,7 +44,7 @@ from kingbus_node.jobs.copies.physical_copy import (
     check_physical_copy,
     not_empty_error,
 )
-from kingbus_node.jobs.copies.plugins import install_risk
+from kingbus_node.jobs.copies.plugins import CLONE, install_risk
 from kingbus_node.jobs.copies.report import FillReport, Proof
 from kingbus_node.jobs.copies.resume import resume_position
 from kingbus_node.jobs.copies.roles import Use, refuse_if_in_use
@@ -136,9 +136,11 @@ def plan_replica(
         if options.method == "clone":
             raise OperationError(f"cannot clone {options.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
         return plan_dump("" if session.dialect.is_mariadb else obstacle)  # nobody expects a clone of MariaDB
-    if options.method != "clone" and (risk := install_risk(donor, "clone")):
-        with contextlib.suppress(OperationError):  # if only a clone is possible, that warns of the risk
-            return plan_dump(risk)
+    if risk := install_risk(donor, CLONE) or install_risk(session, CLONE):
+        if options.method != "clone":
+            with contextlib.suppress(OperationError):  # only a clone is possible
+                return plan_dump(risk)
+        raise OperationError(risk, Reason.PLUGIN)
     return ReplicaPlan(record, position, donor=donor, clones=donor)
 
 

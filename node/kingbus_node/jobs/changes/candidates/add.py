@@ -135,7 +135,7 @@ class _Addition:
                 if contents in (_Contents.EMPTY, _Contents.UNWANTED):
                     first = self._prepare(lists_candidates=False, replaces_data=self._request.replaces_data)
                     self._files.reread()
-                    if first.awaits_gtids or first.servers[1].has_work:
+                    if first.awaits or first.servers[1].has_work:
                         return _stopped(first)
                 fill = fill or self._choose_copy()
             if replacement is not None:
@@ -145,7 +145,7 @@ class _Addition:
         # Also after a fill, which has replaced the server's accounts with those of a copy.
         is_unfilled = needs_fill and self._context.dry_run
         result = self._prepare(lists_candidates=True, replaces_data=is_unfilled and self._request.replaces_data)
-        if result.awaits_gtids or result.servers[1].option_lines:
+        if result.awaits or result.servers[1].option_lines:
             return _stopped(result)
         if is_unfilled:  # its script prepares the server only once
             self._preview_fill(fill if replacement is None else None, keeps_data=keeps_data)
@@ -388,7 +388,7 @@ class _Addition:
 
 
 def _stopped(result: PrepareResult) -> AddCandidateResult:
-    if result.awaits_gtids:
+    if result.awaits:
         return AddCandidateResult(list(result.work_left()))
     # The source's own lines would shut its applications out, as long as no cluster manages it.
     return AddCandidateResult([*result.work_left(on_source=False), _AGAIN])

@@ -27,6 +27,7 @@ from kingbus_node.jobs.changes.prepare import auto_position, check, configuratio
 from kingbus_node.jobs.changes.prepare.accounts import plan_accounts
 from kingbus_node.jobs.changes.prepare.candidates import refuse_unrelated
 from kingbus_node.jobs.changes.prepare.console import console_lines, row_format_advice
+from kingbus_node.jobs.changes.prepare.failover_advice import account_warnings, row_format_note
 from kingbus_node.jobs.changes.prepare.gtid_mode import WITHOUT_GTIDS, GtidChange
 from kingbus_node.jobs.changes.prepare.gtid_replicas import find_replicas
 from kingbus_node.jobs.changes.prepare.members import Members
@@ -37,10 +38,13 @@ from kingbus_node.jobs.changes.prepare.session_defaults import differing_session
 from kingbus_node.jobs.changes.prepare.sessions import naming, open_replica, open_servers
 from kingbus_node.jobs.changes.prepare.shared_account import SharedAccount
 from kingbus_node.jobs.changes.prepare.undo_format import undo_format_note
+from kingbus_node.jobs.changes.shutdown_hook import shutdown_hook_advice
 from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import CONFIGURATION, ClusterFiles, NodeAccount, locked, pins_keys
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.plugin_settings import restore_settings
+from kingbus_node.jobs.copies.plugins import SEMI_SYNC, install_risk, install_semi_sync
 from kingbus_node.util.addresses import Address
 
 _DEFAULT_SERVER_ID: Final = 1
@@ -55,7 +59,7 @@ class PrepareResult:
     servers: Sequence[ServerPlan]
     empty: Sequence[Address] = ()  # candidates to fill
     direct: Sequence[Address] = ()  # candidates that replicate from the source instead of the cluster
-    awaits_gtids: bool = False  # nothing was changed, because failover needs the DBA to turn them on first
+    awaits: str = ""  # if nothing was changed: the thing that failover needs, and that the DBA must provide first
     elsewhere: Sequence[str] = ()  # the work that is left on members and replicas, in sentences
     is_running: bool = False  # whether the cluster of these files runs
 
@@ -76,8 +80,11 @@ class PrepareResult:
                 )
             yield from (f"{server.address} {work}." for work in server.todo)
         yield from self.elsewhere
-        if self.awaits_gtids:
-            yield "Failover needs GTIDs, so no server and no file was changed. Run this command again after that."
+        if self.awaits:
+            yield (
+                f"Failover needs {self.awaits}, so no server and no file was changed. Run this command again after "
+                "that."
+            )
 
 
 def prepare_source(context: JobContext, request: PrepareRequest) -> PrepareResult:
@@ -191,8 +198,11 @@ class _Preparation:
         empty = [server for server in detached if self._is_replaced(server) or is_empty(server.session)]
         self._plan_settings(admin, empty)
         gtids = self._plan_gtids()
+        risks = list(self._plugin_risks())
         if source.lacks_gtids and gtids is None:
-            return PrepareResult(files, self._servers, awaits_gtids=True)
+            return PrepareResult(files, self._servers, awaits="GTIDs", elsewhere=risks)
+        if risks:
+            return PrepareResult(files, self._servers, awaits="the semi-sync plugin", elsewhere=risks)
         self._check_source(reader)
         account_statements = [self._plan_account_statements(server, reader, admin) for server in self._servers]
         self._plan_keys(files, {one.address: check.public_key(one.session) for one in self._servers}, reader, admin)
@@ -216,6 +226,7 @@ class _Preparation:
             with naming(server.address):
                 server.session.after_changes(partial(self._check, server, reader, admin))
         self._check_retention()
+        self._advise_on_failover(reader, admin)
         direct = [server.address for server in self._candidates if server.replicates_from(source)]
         return PrepareResult(files, self._servers, [server.address for server in empty], direct, elsewhere=on_replicas)
 
@@ -287,6 +298,12 @@ class _Preparation:
             if has_others and is_new:  # the nodes may first connect while those replicas are away
                 self._files.change_source(lambda settings: settings.update(semi_sync=False))
             self._observer.note(foreign_semi_sync.describe(source, self._files.config.source, has_others=has_others))
+
+    def _plugin_risks(self) -> Iterator[str]:
+        for server in self._servers:
+            with naming(server.address):
+                if not server.has_semi_sync and (risk := install_risk(server.session, SEMI_SYNC)):
+                    yield f"{risk}."
 
     def _check_source(self, reader: NodeAccount) -> None:
         """Run the nodes' checks with the DBA's account, so that a refusal comes before the first change."""
@@ -365,13 +382,14 @@ class _Preparation:
             self._observer.note_once(note)
 
     def _set_up_failover(self, server: ServerPlan, account_statements: dict[str, list[str]]) -> None:
+        restore_settings(server.session)
         for user, statements in account_statements.items():
             self._observer.check_interrupt()
             self._observer.step(f"Set up the account {user} on {server.address}")
             run_while_read_only(server.session, *statements)
         if not server.has_semi_sync:
             self._observer.step(f"Install the semi-sync plugin on {server.address}")
-            server.install_semi_sync()
+            install_semi_sync(server.session)
         self._change_settings(server)
 
     def _change_settings(self, server: ServerPlan) -> None:
@@ -409,6 +427,17 @@ class _Preparation:
         return left
 
     # Checks of the result
+
+    def _advise_on_failover(self, reader: NodeAccount, admin: NodeAccount) -> None:
+        if not self._request.lists_candidates:  # the caller prepares them again, once a fill has replaced the accounts
+            return
+        for line in account_warnings(self._servers, (reader.user, admin.user)):
+            self._observer.note(line)
+        if note := row_format_note(self._servers):
+            self._observer.note(note)
+        files = self._files
+        has_manifests = bool(self._request.kubernetes) or kubernetes.has_manifests(files.directory)
+        self._observer.note(shutdown_hook_advice(on_kubernetes=has_manifests or isinstance(files, SpecFiles)))
 
     def _check_retention(self) -> None:
         source = self._source

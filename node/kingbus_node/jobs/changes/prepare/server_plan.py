@@ -17,8 +17,7 @@ from kingbus_node.dbserver.facts.management import may_change_settings, read_pro
 from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
 from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_sessions
 from kingbus_node.dbserver.facts.variables import read_persisted, read_set_since_start, read_variables
-from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC_LIBRARY, SEMI_SYNC_PLUGIN
-from kingbus_node.jobs.copies.plugins import install_plugin, warn_of_install_risk
+from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
 _NET_TIMEOUT: Final = 10
@@ -102,6 +101,8 @@ class ServerPlan:
             self.option_lines |= self._failover_option_lines(admin)
         elif not self.can_persist:
             self.option_lines["persisted_globals_load"] = "ON"
+        if self.variables["sync_binlog"] != "1":
+            self._change("sync_binlog", "1")
 
     def _failover_option_lines(self, admin: str) -> dict[str, str]:
         """Return the lines that MariaDB's my.cnf may lack. A value from SET GLOBAL does not count: a restart would undo
@@ -146,11 +147,6 @@ class ServerPlan:
     @property
     def has_semi_sync(self) -> bool:
         return f"{SEMI_SYNC}enabled" in self.variables
-
-    def install_semi_sync(self) -> None:
-        warn_of_install_risk(self.session, SEMI_SYNC_PLUGIN)
-        install_plugin(self.session, SEMI_SYNC_PLUGIN, SEMI_SYNC_LIBRARY)
-        self.session.run(f"SET GLOBAL {SEMI_SYNC}enabled = OFF")  # an option with the prefix loose- may have set it
 
 
 def _present_group(session: DbaSession) -> Group | None:

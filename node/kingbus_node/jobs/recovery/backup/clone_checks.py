@@ -17,6 +17,7 @@ from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.copies.dump_source import read_data_position
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.listing import list_some
+from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.waiting import wait_until
 
 MAX_BUFFER: Final = 8 << 20  # of clone_buffer_size, which bounds a packet, and so a part
@@ -41,7 +42,7 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
     check_privileges(read_grants(server), server.dialect, Job.RECORD_CLONE, server.user, address)
     server.set_timeout(_CATALOG_TIMEOUT)
     variables = read_variables(server)
-    problems = [*_setting_problems(variables), *_data_problems(server)]
+    problems = [*_setting_problems(variables, address), *_data_problems(server)]
     encrypted = _names(server, "SELECT NAME FROM information_schema.INNODB_TABLESPACES WHERE ENCRYPTION = 'Y'")
     encrypted += [f"the {log} log" for log in ("redo", "undo") if variables[f"innodb_{log}_log_encrypt"] == "ON"]
     needs = {"a connection with TLS": server.tls, "archive.encryption.key_file": archive_is_encrypted}
@@ -54,12 +55,10 @@ def check_donor(server: ServerConnection, address: Address, *, archive_is_encryp
     return bool(encrypted)
 
 
-def _setting_problems(variables: Mapping[str, str]) -> Iterator[str]:
+def _setting_problems(variables: Mapping[str, str], address: Address) -> Iterator[str]:
     if "clone_buffer_size" not in variables:
-        remedy = "put plugin-load-add = mysql_clone.so into its my.cnf and those of all candidates, and restart"
-        if variables["super_read_only"] == "OFF":
-            remedy += ", or for now run INSTALL PLUGIN clone SONAME 'mysql_clone.so' there"
-        yield f"the clone plugin is not loaded ({remedy})"
+        command = suggest("source install-plugin", address, "clone")
+        yield f"the clone plugin is not loaded (run {command} with an administrator's login, also for each candidate)"
         return
     if int(variables["clone_buffer_size"]) > MAX_BUFFER:
         yield f"clone_buffer_size is more than {MAX_BUFFER}"

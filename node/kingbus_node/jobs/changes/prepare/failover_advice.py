@@ -1,0 +1,85 @@
+"""Names the accounts and settings that weaken a failover, and that only the DBA can judge."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kingbus_node.dbserver.facts.fence_privileges import Grantee, Holder, read_holders
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.jobs.changes.prepare.sessions import naming
+from kingbus_node.util.listing import list_some
+
+_SYSTEM_USERS: Final = ("root", "mysql", "debian-sys-maint", "healthcheck")  # of the servers' packages and images
+_LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
+_SHOWN: Final = 10  # statements for each server
+
+
+def row_format_note(servers: Sequence[ServerPlan]) -> str:
+    """Return '' if all servers log rows, or will once they have the planned settings."""
+    others = [one for one in servers if {**one.variables, **one.option_lines}["binlog_format"] != "ROW"]
+    if not others:
+        return ""
+    if all(one.can_persist for one in others):
+        how = "Run SET PERSIST binlog_format = 'ROW' there"
+    else:
+        how = "Run SET GLOBAL binlog_format = 'ROW' there, and put it into my.cnf"
+    return (
+        f"binlog_format = ROW is recommended on {', '.join(str(one.address) for one in others)}. Other formats can "
+        f"replicate temporary tables, which a candidate loses when it restarts, so that its replication stops. {how}."
+    )
+
+
+def account_warnings(servers: Sequence[ServerPlan], own_users: Collection[str]) -> Iterator[str]:
+    """Yield the lines of a warning for each server with accounts that pass the fence or read_only. The first server is
+    the source, whose accounts are not named again for a candidate. Raises OperationError.
+    """
+    source, *candidates = servers
+    trusted = {*own_users, *(server.session.login.user for server in servers)}
+    holders = {server: _read_untrusted(server, trusted) for server in servers}
+    # A logged REVOKE stops a replica that lacks the account.
+    replicated = {holder.grantee for holder in holders[source]}
+    for server in candidates:
+        if server.channels:
+            replicated &= {holder.grantee for holder in holders[server]}
+    covered = {(one.grantee, one.privileges) for one in holders[source] if one.grantee in replicated}
+    if holders[source]:
+        yield from _warning(source, holders[source], replicated)
+    for server in candidates:
+        if own := [one for one in holders[server] if (one.grantee, one.privileges) not in covered]:
+            yield from _warning(server, own, ())
+
+
+def _read_untrusted(server: ServerPlan, trusted: Collection[str]) -> list[Holder]:
+    def is_untrusted(account: Grantee) -> bool:
+        is_system = account.user in _SYSTEM_USERS and account.host in _LOCAL_HOSTS
+        return not is_system and account.user not in trusted
+
+    with naming(server.address):
+        holders = read_holders(server.session)
+    narrowed = (replace(one, accounts=tuple(filter(is_untrusted, one.accounts))) for one in holders)
+    return [one for one in narrowed if one.accounts]
+
+
+def _warning(server: ServerPlan, holders: Sequence[Holder], logged: Collection[Grantee]) -> list[str]:
+    if server.dialect.is_mariadb:
+        danger = "pass the fence or read_only, and so write to a server that is not the source"
+    else:  # super_read_only stops every account
+        danger = "pass the fence, and so read old data on a former source"
+    accounts = sorted({str(account) for holder in holders for account in holder.accounts})
+    heading = (
+        f"Warning: on {server.address}, {list_some(accounts, _SHOWN)} can {danger}. For each account or role that an "
+        "application uses, run there:"
+    )
+    lines = [heading]
+    for holder in holders[:_SHOWN]:
+        sql = f"REVOKE {', '.join(holder.privileges)} ON *.* FROM {holder.grantee};"
+        if holder.grantee not in logged:
+            sql = f"SET sql_log_bin = 0; {sql} SET sql_log_bin = 1;"
+            if server.variables.get("super_read_only") == "ON":
+                sql = f"SET GLOBAL super_read_only = OFF; {sql} SET GLOBAL super_read_only = ON;"
+        lines.append(f"    {sql}")
+    if len(holders) > _SHOWN:
+        lines.append(f"Then run this command again to see the other {len(holders) - _SHOWN}.")
+    return lines
