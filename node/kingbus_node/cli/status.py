@@ -220,13 +220,16 @@ def _protection_rows(protected: Protection | None, health: HealthLines) -> dict[
 
 def _read_rows(servers: Sequence[ServerHealth]) -> dict[str, str]:
     """Say which servers take reads, and why the others do not. A leader of an earlier release reports neither."""
-    readers = [
-        f"{text(one.server)} ({'the source' if one.role == 'source' else _describe_lag(one.applied_lag_seconds)})"
-        for one in servers
-        if one.takes_reads
-    ]
+    readers = [_describe_reader(one) for one in servers if one.takes_reads]
     others = [text(f"{one.server} {one.read_obstacle}") for one in servers if one.read_obstacle]
     return {"Reads": ", ".join(readers) or "no server", **numbered("No reads", others)} if readers or others else {}
+
+
+def _describe_reader(server: ServerHealth) -> str:
+    detail = "the source" if server.role == "source" else _describe_lag(server.applied_lag_seconds)
+    if server.full:
+        detail += ", near max_connections"
+    return f"{text(server.server)} ({detail})"
 
 
 def _describe_lag(seconds: float | None) -> str:

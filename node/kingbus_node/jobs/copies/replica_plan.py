@@ -12,10 +12,8 @@ from kingbus_node.archive.bucket import NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.patient_bucket import outlasting_outages
 from kingbus_node.archive.usable_backups import BackupState, BackupSurvey, ListedBackup
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
-from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, configured_filters
 from kingbus_node.dbserver.dba.databases import is_empty
@@ -24,10 +22,10 @@ from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
 from kingbus_node.dbserver.dba.settings import check_fixed_settings
-from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.dbserver.facts.identity import read_identity
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.jobs.context import JobContext
-from kingbus_node.jobs.copies.backups import choose_backup, unusable
+from kingbus_node.jobs.copies.backups import choose_backup, is_of_differing_server, unusable
 from kingbus_node.jobs.copies.clone import StoredClone, bounds_problem, clone_obstacle
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump, check_donor, check_gtids
@@ -255,15 +253,6 @@ def _is_wrong_clone(context: JobContext, session: DbaSession, cluster: ClusterVi
     return bool(bounds_problem(backup, session, cluster.state))
 
 
-def _is_of_differing_server(backup: Backup, cluster: ClusterView) -> bool:
-    """Return whether the server that was backed up differs from the source. Nothing tells since when it does."""
-    name = backup.server_name
-    if name in ("", cluster.source_identity.name):
-        return False
-    identity = ServerIdentity(int(name), "") if backup.flavor is Flavor.MARIADB else ServerIdentity(0, name)
-    return find_doubt(cluster.state.metadata, identity.key) is Doubt.DIFFERS
-
-
 def _choose_backup(
     catalog: ArchiveCatalog, session: DbaSession, cluster: ClusterView, options: FillOptions, command: Command
 ) -> tuple[SqlDump | StoredClone, Backup]:
@@ -279,7 +268,7 @@ def _choose_backup(
             problem = "is from another cluster, or from before this one's log was reset"
         elif beyond := compare(backup.at_most, state).errant():
             problem = f"has {beyond}, which the cluster lacks"
-        elif options.backup is None and _is_of_differing_server(backup, cluster):
+        elif options.backup is None and is_of_differing_server(backup, state):
             problem = f"was taken of {backup.server}, which differs from the source"
         elif (anchor is not None) != cluster.by_position:
             problem = f"is from before the source turned GTIDs {'off' if anchor is None else 'on'}"
