@@ -141,6 +141,20 @@ def test_narrow_terminal_breaks_no_word(name: str, columns: str, url: str) -> No
     assert not [word for word in left if "…" not in word]
 
 
+def test_primary_advises_the_shutdown_hook_once_with_failover_and_not_in_json(url, orders, monkeypatch):
+    managed = replace(orders.primary(), managed=True)
+    monkeypatch.setattr(FakeCommands, "primary", lambda _: managed)
+    code, _, err = run(url, "source", "primary")
+    assert (code, err.count("source drain --print systemd")) == (0, 1)
+    assert run(url, "source", "primary", "-o", "json")[2] == ""
+
+
+def test_promotion_of_the_source_itself_says_that_it_stays(url, orders, monkeypatch):
+    kept = replace(orders.promote(None, accept_loss=True, dry_run=False), former="db3:3306", steps=[])
+    monkeypatch.setattr(FakeCommands, "promote", lambda *_, **__: kept)
+    assert "db3:3306 stays the source" in run(url, "source", "promote", "db3:3306", "--accept-loss")[1]
+
+
 def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, monkeypatch):
     finished = replace(orders.promote(None, accept_loss=False, dry_run=False), already_done=True)
     monkeypatch.setattr(FakeCommands, "promote", lambda *_, **__: finished)
