@@ -2,7 +2,7 @@
 
 After each fault, ``kingbus source rejoin`` brings the former source back, and all servers must have the same data.
 With ``--heal``, the cluster does that by itself, and also the failover.
-With ``--random``, each seed draws settings, work and a fault, and the repairs are those that status advises.
+With ``--random``, each seed draws settings, work, risks and a fault, and the repairs are those that status advises.
 Example: ``--rounds 100 --flavor mariadb --seed 7 --only frozen``. The seed determines the faults and their order.
 """
 
@@ -302,6 +302,7 @@ def main() -> None:
         "--only", default="", help="faults whose names hold this text; with --random, any draws: xa,frozen"
     )
     parser.add_argument("--random", action="store_true", help="draw settings, work and the fault from each seed")
+    parser.add_argument("--no-risks", action="store_true", help="with --random: no skipped transactions and the like")
     parser.add_argument("--heal", action="store_true", help="rejoin: rewind, and automatic failover")
     parser.add_argument("--irreversible", type=float, help="share of the rounds with DDL etc.: 0.4, with --heal 0.1")
     parser.add_argument("--pause", type=float, default=0.2, help="seconds between two commits of a client")
@@ -313,7 +314,8 @@ def main() -> None:
         if args.heal or args.irreversible is not None:
             parser.error("--random draws its own settings and work, so it takes neither --heal nor --irreversible")
         forking.forks_commands = True
-        sys.exit(0 if RandomRun(release, log, args.pause, args.only).run(args.seed, args.rounds, args.minutes) else 1)
+        run = RandomRun(release, log, args.pause, args.only, risks=not args.no_risks)
+        sys.exit(0 if run.run(args.seed, args.rounds, args.minutes) else 1)
     faults = [name for name in (UNATTENDED if args.heal else FAULTS) if args.only in name]
     irreversible = (0.1 if args.heal else 0.4) if args.irreversible is None else args.irreversible
     plan = _plan(faults, irreversible, random.Random(args.seed))

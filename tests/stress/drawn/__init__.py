@@ -1,6 +1,6 @@
-"""``make failover ARGS=--random``: rounds whose settings, work and fault are drawn independently from a seed.
+"""``make failover ARGS=--random``: rounds whose settings, work, risks and fault are drawn from a seed.
 
-- `settings`, `work`, `faults`: what can be drawn
+- `settings`, `work`, `risks` with `skips`, `faults`: what can be drawn
 - `draw`: what a seed draws, and which combinations are left out
 - `checks`: one round and its checks, which know nothing about those lists
 - `run`: the sequence of rounds and clusters, and the summary

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack, closing, suppress
 from random import Random
+from typing import NamedTuple
 
 import pymysql
 from pymysql.constants import ER
@@ -12,18 +13,32 @@ from support.failover.testbed import FailoverEnv
 
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION
-from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.servers.replication import caught_up, executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import Timeout, wait_until
-from kingbus_node.demo.workload.ledger import Ledger
+from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from stress.drawn.draw import Draw
 from stress.drawn.faults import FAULTS, Source
-from stress.drawn.work import SCHEMA, WORK, Scene
+from stress.drawn.risks import RISKS
+from stress.drawn.work import NOTICE, SCHEMA, WORK, Scene
 from stress.restore_history import State, differences, read_state
 
 _PROMISED = 90.0
 """Seconds to wait for a failover or for writes that status has promised."""
 _UNPROMISED = 8.0
 """Seconds to wait for them after a warning. A failover that happens all the same must lose nothing either."""
+
+
+class _Commits(NamedTuple):
+    """The commits that clients had seen at one moment: the work's receipts, and the ledger's last entries."""
+
+    receipts: list[str]
+    entries: dict[int, int]
+
+    def missing_on(self, server: Server) -> list[str]:
+        with closing(server.connect()) as session:
+            missing = [f"no row for {receipt}" for receipt in self.receipts if not _finds_row(session, receipt)]
+        lists = server.sql(f"SELECT list, MAX(entry), COUNT(*) FROM {TABLE} GROUP BY list")
+        return missing + Ledger.compare(self.entries, lists)
 
 
 class CheckedRounds:
@@ -46,6 +61,9 @@ class CheckedRounds:
             return Scene(testbed, dba, old, self._receipts, Random(f"{name} {drawn.seed}"))
 
         with ExitStack() as working:
+            for name, variant in drawn.risks.items():
+                working.enter_context(RISKS[name].take(scene(name), variant))
+            self._check_candidates("before the fault")
             for name in drawn.work:
                 working.enter_context(WORK[name](scene(name)))
             before = dba.status()
@@ -58,6 +76,7 @@ class CheckedRounds:
             if not self._writes_return(before):
                 followed += dba.follow_advice()
         self._check_data(f"after the work ({said})")
+        self._check_candidates("after the work")
         followed += dba.follow_advice()
         dba.finish_commands()
         self._wait_for_writes(_PROMISED)
@@ -100,11 +119,34 @@ class CheckedRounds:
         wait_until(lambda: self.ledger.progress >= wanted, timeout, "writes to return", found=self.dba.status)
 
     def _check_data(self, when: str) -> None:
-        receipts, source = list(self._receipts), self._testbed.wait_source()
-        with closing(source.connect()) as session:
-            lost = [f"no row for {receipt}" for receipt in receipts if not _finds_row(session, receipt)]
-        lost += self.ledger.lost_commits(source)
+        commits = self._commits()
+        lost = commits.missing_on(self._testbed.wait_source())
         assert not lost, f"the source lacks data {when}: {'; '.join(lost[:5])}"
+
+    def _commits(self) -> _Commits:
+        return _Commits(list(self._receipts), self.ledger.confirmed)
+
+    def _check_candidates(self, when: str) -> None:
+        source = self._testbed.wait_source()
+        for server in self._testbed.servers:
+            if server is not source:
+                self._check_candidate(server, source, when)
+
+    def _check_candidate(self, server: Server, source: Server, when: str) -> None:
+        """Check that a server has every commit once it has the GTIDs, if it is promotable or takes reads."""
+        commits = self._commits()
+        gtids = executed_gtids(source)
+        name = self._testbed.name(server)
+        wait_until(
+            lambda: not self.dba.is_trusted(server) or caught_up(server, gtids), _PROMISED, f"{name} to catch up"
+        )
+        wait_until(
+            lambda: not self.dba.is_trusted(server) or not commits.missing_on(server),
+            NOTICE,
+            f"{name}, which lacks data {when}, to be neither promotable nor readable",
+            interval=1,
+            found=lambda: commits.missing_on(server)[:5],
+        )
 
     def _compare(self, source: Server) -> None:
         """Hold back all commits, and compare all databases of each server with the source's."""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from random import Random
 from typing import NamedTuple
 
 from stress.drawn.faults import FAULTS
+from stress.drawn.risks import RISKS, SOURCE_CRASHES
 from stress.drawn.settings import SETTINGS, available
 from stress.drawn.work import WORK
 
@@ -18,9 +20,15 @@ class Draw(NamedTuple):
     settings: tuple[str, ...]
     work: tuple[str, ...]
     fault: str
+    risks: Mapping[str, str]  # the variant of each
+
+    def without_risks(self) -> Draw:
+        settings = tuple(name for name in self.settings if name != "mixed-format")
+        return self._replace(settings=settings, risks={})
 
     def __str__(self) -> str:
-        return f"{self.fault} during {', '.join(self.work)}; settings: {', '.join(self.settings) or 'plain'}"
+        work = [*(f"{name}:{variant}" for name, variant in self.risks.items()), *self.work]
+        return f"{self.fault} during {', '.join(work)}; settings: {', '.join(self.settings) or 'plain'}"
 
 
 def draw(seed: int, release: str) -> Draw:
@@ -29,11 +37,28 @@ def draw(seed: int, release: str) -> Draw:
     rng = Random(f"work {seed}")
     work = rng.sample(list(WORK), rng.randint(1, 3))
     (fault,) = Random(f"fault {seed}").choices(list(FAULTS), [fault.weight for fault in FAULTS.values()])
-    return Draw(seed, tuple(settings), tuple(name for name in WORK if name in work), fault)
+    return Draw(seed, tuple(settings), tuple(name for name in WORK if name in work), fault, _risks(seed, fault))
+
+
+def _risks(seed: int, fault: str) -> dict[str, str]:
+    risks = {}
+    for name, risk in RISKS.items():
+        rng = Random(f"risk {name} {seed}")
+        if rng.random() < risk.share(fault):
+            risks[name] = risk.variants[seed % len(risk.variants)]  # repeats less than a random choice
+    return risks
 
 
 def known_fault(drawn: Draw) -> str:
     """Return the documented limit of Kingbus for which a combination is left out, or ''."""
     if "accounts" in drawn.work and drawn.fault == "cut-off":
         return "an account change while all sessions of the cluster are reset"
+    if "source-durability" in drawn.risks and drawn.fault in SOURCE_CRASHES and _damages_candidate(drawn):
+        return "a crash of a source that is not durable, while its candidate may lack rows too"
     return ""
+
+
+def _damages_candidate(drawn: Draw) -> bool:
+    if drawn.risks.get("candidate-durability", "").endswith("-crash"):
+        return True
+    return "skipped-transaction" in drawn.risks or "dump-import" in drawn.work or "candidate-filter" in drawn.work

@@ -15,6 +15,7 @@ from support.servers.long_runs import Report, keep_logs, temporary_pool
 from stress.drawn import settings
 from stress.drawn.checks import CheckedRounds
 from stress.drawn.draw import Draw, draw, known_fault
+from stress.drawn.risks import RISKS
 
 _MAX_SEEDS = 100_000
 """Ends the search for draws that match `only`, since there may be none."""
@@ -23,8 +24,12 @@ _MAX_SEEDS = 100_000
 class RandomRun:
     """`only` has texts, separated by commas, that a draw's description must all contain."""
 
-    def __init__(self, release: str, log: Report, pause: float = 0.2, only: str = "") -> None:
-        self._release, self._log, self._pause, self._only = release, log, pause, only
+    def __init__(self, release: str, log: Report, pause: float = 0.2, only: str = "", *, risks: bool = True) -> None:
+        self._release = release
+        self._log = log
+        self._pause = pause
+        self._only = only
+        self._takes_risks = risks
         self.passed: list[Draw] = []
         self.failed: list[str] = []
         self.left_out: Counter[str] = Counter()
@@ -40,6 +45,10 @@ class RandomRun:
             self._log(failure)
         for reason, count in self.left_out.items():
             self._log(f"left out: {count} x {reason}")
+        for name in RISKS:
+            variants = Counter(drawn.risks[name] for drawn in self.passed if name in drawn.risks)
+            details = ", ".join(f"{count} x {variant}" for variant, count in sorted(variants.items()))
+            self._log(f"passed with {name}: {variants.total()} ({details or 'none'})")
         each = (time.monotonic() - started) / max(1, len(self.passed) + len(self.failed))
         counts = f"{len(self.passed)} passed, {len(self.failed)} failed, {self.left_out.total()} left out"
         self._log(f"{self._release}: {counts}; {each:.0f} s a round, with the starts of clusters")
@@ -48,6 +57,8 @@ class RandomRun:
     def _draws(self, first: int) -> Iterator[Draw]:
         for seed in range(first, first + _MAX_SEEDS):
             drawn = draw(seed, self._release)
+            if not self._takes_risks:
+                drawn = drawn.without_risks()
             if not all(part in str(drawn) for part in self._only.split(",")):
                 continue
             if reason := known_fault(drawn):
@@ -80,5 +91,7 @@ class RandomRun:
                 self._log(self.failed[-1])
 
     def _command(self, first: Draw, rounds: int) -> str:
-        only = f" --only {shlex.quote(self._only)}" if self._only else ""
-        return f'make failover ARGS="--random --release {self._release} --seed {first.seed} --rounds {rounds}{only}"'
+        options = f" --only {shlex.quote(self._only)}" if self._only else ""
+        if not self._takes_risks:
+            options += " --no-risks"
+        return f'make failover ARGS="--random --release {self._release} --seed {first.seed} --rounds {rounds}{options}"'

@@ -34,7 +34,7 @@ def _on_both(share: float, options: Options) -> Setting:
 _TIMEOUTS = ("wait", "interactive", "lock-wait", "innodb-lock-wait", "net-read", "net-write")
 _BASE = Setting(
     1,
-    {"performance-schema": "ON"},
+    {"performance-schema": "ON", "sync-binlog": 1},
     {"performance-schema": "ON", "sync-binlog": 1, "slave-net-timeout": 10},  # as `source prepare` asks
 )
 SETTINGS: Mapping[str, Setting] = {
@@ -45,6 +45,8 @@ SETTINGS: Mapping[str, Setting] = {
     "compression": Setting(
         0.3, {"binlog-transaction-compression": "ON"}, {"log-bin-compress": "ON", "log-bin-compress-min-len": 10}
     ),
+    # MariaDB's default, with which temporary tables are in the binlog. MySQL leaves them out in this format too.
+    "mixed-format": Setting(0.5, None, {"binlog-format": "MIXED"}),
     "short-timeouts": _on_both(0.3, {f"{name}-timeout": 5 for name in _TIMEOUTS}),
     "mixed-versions": _on_both(0.15, {}),
     "three-servers": _on_both(0.3, {}),

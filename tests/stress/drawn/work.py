@@ -26,6 +26,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION
 from kingbus_node.demo.waiting import Timeout, wait_until
+from kingbus_node.util.waiting import polling
 
 SCHEMA = (
     "CREATE DATABASE shop",
@@ -35,11 +36,16 @@ SCHEMA = (
     "CREATE TABLE shop.ticks (id CHAR(36) PRIMARY KEY)",
     "CREATE TABLE shop.articles (id INT, part INT, body TEXT, PRIMARY KEY (id, part), FULLTEXT (body))",
     f"GRANT ALTER, INDEX, CREATE VIEW, EVENT, LOCK TABLES, RELOAD, CREATE USER ON *.* TO {APPLICATION}@'%'",
+    f"GRANT CREATE TEMPORARY TABLES ON *.* TO {APPLICATION}@'%'",
 )
 _PAUSE = 0.3
-_NOTICE = 6.0
+NOTICE = 6.0
 """The seconds that status gets to notice what a DBA has done. Kingbus polls the servers, so it cannot know at once."""
 _keys = itertools.count(1)
+
+
+def new_key() -> int:
+    return next(_keys)
 
 
 @dataclass(frozen=True)
@@ -75,7 +81,12 @@ class Scene:
 
     def let_status_notice(self, *, is_healthy: bool = False) -> None:
         with suppress(Timeout):
-            wait_until(lambda: self.dba.status().is_healthy is is_healthy, _NOTICE, "status", interval=0.5)
+            wait_until(lambda: self.dba.status().is_healthy is is_healthy, NOTICE, "status", interval=0.5)
+
+    def let_status_settle(self) -> None:
+        """Give status all of its time, after a change that may leave its verdict as it is."""
+        for _ in polling(NOTICE, 1.0):
+            self.dba.status()
 
 
 def _row(table: str, key: int) -> str:
@@ -85,8 +96,8 @@ def _row(table: str, key: int) -> str:
 @contextmanager
 def _repeated(step: Callable[[int], object]) -> Iterator[None]:
     """Call `step` with a new key once before the context, and again and again inside it."""
-    step(next(_keys))
-    with repeating(lambda: step(next(_keys)), _PAUSE):
+    step(new_key())
+    with repeating(lambda: step(new_key()), _PAUSE):
         yield
 
 
@@ -124,7 +135,7 @@ def xa(scene: Scene) -> Iterator[None]:
             commit(key)
         return not in_doubt
 
-    is_prepared = scene.attempt(*prepare(slow := next(_keys)))
+    is_prepared = scene.attempt(*prepare(slow := new_key()))
     with _repeated(lambda key: commit(key, *prepare(key), "DO SLEEP(0.2)")):
         yield
     commit(slow, port=scene.source.port)
@@ -171,7 +182,7 @@ def events(scene: Scene) -> Iterator[None]:
 @contextmanager
 def dump_import(scene: Scene) -> Iterator[None]:
     """Run the statements of another server's dump. With MySQL's default options, they bypass the binlog."""
-    name, header = f"imported{next(_keys)}", []
+    name, header = f"imported{new_key()}", []
     if scene.source.flavor is Flavor.MYSQL and scene.rng.random() < 0.6:
         header = ["SET sql_log_bin = 0", f"SET GLOBAL gtid_purged = '+{uuid.UUID(bytes=scene.rng.randbytes(16))}:1-3'"]
     scene.dba.note(f"import {name} {header}")
@@ -230,7 +241,7 @@ def password_rotation(scene: Scene) -> AbstractContextManager[None]:
 @contextmanager
 def _changed_candidate(scene: Scene, change: tuple[str, ...], undo: tuple[str, ...]) -> Iterator[None]:
     """Change a candidate while the application writes, and undo that before the fault or after it."""
-    candidate, key = scene.candidate(), next(_keys)
+    candidate, key = scene.candidate(), new_key()
 
     def apply(statements: tuple[str, ...]) -> None:
         scene.dba.note(f"on {scene.testbed.name(candidate)}: {'; '.join(statements)}")

@@ -87,12 +87,22 @@ class Administrator:
     def note(self, text: str) -> None:
         self.diary.append(f"{time.strftime('%H:%M:%S')} {text}")
 
-    def status(self) -> Verdict:
+    def _read_status(self) -> dict:
         def ask():
             responses = (node.request("GET", "/v1/status") for node in self._testbed.cluster.running)
             return next((body for code, body in responses if code == 200), None)
 
-        status = wait_until(ask, 60, "a node to give its status")
+        return wait_until(ask, 60, "a node to give its status")
+
+    def is_trusted(self, server: Server) -> bool:
+        """Return whether Kingbus would promote a candidate, or sends readers to it."""
+        name = self._testbed.name(server)
+        if any(one["server"] == name and one["able"] for one in self._testbed.view().get("candidates", ())):
+            return True
+        return any(one["server"] == name and one["takes_reads"] for one in self._read_status()["servers"])
+
+    def status(self) -> Verdict:
+        status = self._read_status()
         health, protection = status["verdict"], status["protected"] or {}
         if (text := re.sub(r"\d+ s\b", "", health["text"])) != self._last_text:
             self._last_text = text

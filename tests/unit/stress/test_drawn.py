@@ -6,6 +6,7 @@ import itertools
 
 from stress.drawn.draw import draw, known_fault
 from stress.drawn.faults import FAULTS
+from stress.drawn.risks import RISKS
 from stress.drawn.settings import available
 from stress.drawn.work import WORK
 from support.failover.administrator import advised_commands
@@ -18,6 +19,13 @@ def test_every_pair_of_draws_runs_except_known_faults():
     for drawn in itertools.filterfalse(known_fault, (draw(seed, MARIADB) for seed in range(2000))):
         missing -= {*itertools.combinations([*drawn.settings, *drawn.work, drawn.fault], 2)}
     assert missing == {("accounts", "cut-off")}
+
+
+def test_every_risk_runs_in_each_variant_and_with_each_fault():
+    missing = {(name, other) for name, risk in RISKS.items() for other in (*risk.variants, *FAULTS)}
+    for drawn in itertools.filterfalse(known_fault, (draw(seed, MARIADB) for seed in range(1000))):
+        missing -= {*drawn.risks.items(), *itertools.product(drawn.risks, [drawn.fault])}
+    assert not missing
 
 
 def test_only_complete_advice_that_loses_nothing_is_followed():
