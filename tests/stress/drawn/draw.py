@@ -53,7 +53,8 @@ def known_fault(drawn: Draw) -> str:
     """Return the documented limit of Kingbus for which a combination is left out, or ''."""
     if "accounts" in drawn.work and drawn.fault == "cut-off":
         return "an account change while all sessions of the cluster are reset"
-    if "source-durability" in drawn.risks and drawn.fault in SOURCE_CRASHES and _damages_candidate(drawn):
+    is_lossy = drawn.risks.get("source-durability", "").startswith("flush")
+    if is_lossy and drawn.fault in SOURCE_CRASHES and _damages_candidate(drawn):
         return "a crash of a source that is not durable, while its candidate may lack rows too"
     return ""
 

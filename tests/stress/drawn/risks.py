@@ -97,6 +97,7 @@ def _all_privileges(scene: Scene, variant: str) -> Iterator[None]:
         for _ in range(2):
             clients.enter_context(_PooledClient(scene, port, _OWNER).ordering("VALUES ({key})"))
         yield
+        scene.let_status_settle()  # an automatic rejoin or rewind meets these clients
 
 
 @contextmanager
