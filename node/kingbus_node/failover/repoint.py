@@ -35,6 +35,8 @@ _URGENT_PATIENCE: Final = 2.0
 """The same while writes are waiting for the candidate."""
 _NODE_DOWN_PATIENCE: Final = 1.0
 """The same while its node is down. A node that only reconnects to the leader, or meets a new one, is back sooner."""
+_NODE_LOST_PATIENCE: Final = 0.5
+"""The same if the replica has lost its connection to that node too."""
 _CONNECT_TIMEOUT: Final = 4.0
 _STALE_ERROR_TIME: Final = 0.3
 """Seconds after its start in which a receiver may still show the error of its previous address."""
@@ -53,8 +55,9 @@ class _Wait:
     def record_node(self, now: float, *, is_down: bool) -> None:
         self.node_down_since = min(self.node_down_since, now) if is_down else math.inf
 
-    def is_over(self, now: float, *, urgent: bool) -> bool:
-        if now - self.node_down_since >= _NODE_DOWN_PATIENCE and not self.has_failed:
+    def is_over(self, now: float, *, urgent: bool, is_connected: bool) -> bool:
+        node_patience = _NODE_DOWN_PATIENCE if is_connected else _NODE_LOST_PATIENCE
+        if now - self.node_down_since >= node_patience and not self.has_failed:
             return True
         return now - self.since >= (_URGENT_PATIENCE if urgent else _PATIENCE)
 
@@ -86,11 +89,13 @@ class Repointer:
         if wait is None or wait.leader_term is not leader_term:
             wait = _Wait(leader_term, now)
             self._waits[endpoint] = wait
+            self._topology.poll_now(endpoint)  # its last poll may be from before its node went down
         wait.record_node(now, is_down=_can_leave_dead_node(seen, endpoint, status))
         if status.stopping:
             self._report_stopping(endpoint, status.stopping)
             return True
-        if not wait.is_over(now, urgent=urgent):
+        is_connected = status.upstream is not None and status.upstream.receiver is Receiver.CONNECTED
+        if not wait.is_over(now, urgent=urgent, is_connected=is_connected):
             return True
         if lock.acquire(blocking=False):  # otherwise `rejoin` is at work
             try:

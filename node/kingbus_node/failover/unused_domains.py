@@ -42,8 +42,9 @@ class DomainFinder:
         log_gtids = state.executed
         if not (isinstance(log_gtids, MariadbState) and isinstance(server.executed, MariadbState)):
             return UnusedDomains()
-        unknown = log_gtids.position().keys() - server.highest().position().keys()
-        if not unknown or state.file is None:
+        domains = log_gtids.position().keys()
+        unknown = domains - server.highest().position().keys()
+        if not unknown or unknown == domains or state.file is None:  # nothing excuses a server that knows no domain
             return UnusedDomains()
         head = self._read_head(state.file.start_index, state.index)
         idle = frozenset(domain for domain in unknown if head.before.newest(domain) == log_gtids.newest(domain))

@@ -137,19 +137,20 @@ def test_addresses_that_hung_are_tried_last_and_the_latest_at_the_end():
 
 
 @pytest.mark.parametrize(
-    ("host", "rounds", "attempts"),
+    ("status", "rounds", "attempts"),
     [
-        pytest.param("n1", "d" * 24, [1, 11], id="its node is down, and the first attempt fails"),
-        pytest.param("n1", "u" * 24, [10], id="its node is up"),
-        pytest.param("n1", "ddu" * 6, [], id="its node is only slow"),
-        pytest.param("n1", "ddedu", [], id="another term begins"),
-        pytest.param("balancer", "d" * 24, [10], id="behind a load balancer"),
+        pytest.param(replica("n1"), "d" * 24, [0.5, 10.5], id="its node is down, and the first attempt fails"),
+        pytest.param(replica("n1", "Yes", errno=0), "dddd", [1], id="its node hangs"),
+        pytest.param(replica("n1"), "u" * 24, [10], id="its node is up"),
+        pytest.param(replica("n1", "Yes", errno=0), "ddu" * 6, [], id="its node is only slow"),
+        pytest.param(replica("n1", "Yes", errno=0), "ddedu", [], id="another term begins"),
+        pytest.param(replica("balancer"), "d" * 24, [10], id="behind a load balancer"),
     ],
 )
-def test_replica_is_repointed_after_a_second_only_if_its_node_stays_down(monkeypatch, host, rounds, attempts):
+def test_replica_is_repointed_within_a_second_only_if_its_node_stays_down(monkeypatch, status, rounds, attempts):
     """Each letter of `rounds` is half a second: the node is up, down, or down after an election."""
     leader = Leader({})
-    leader.server.status = replica(host)
+    leader.server.status = status
     repointer = Repointer(leader)
     tried = []
 
