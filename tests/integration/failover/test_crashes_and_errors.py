@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import random
 import re
 from contextlib import closing
 
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, follow_advice, log_of, send_command, wait_unprotected_reason
+from support.killed_commands import Commands
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -109,6 +111,8 @@ def test_source_that_crashed_without_flushing_stays_fenced_until_it_is_kept_or_r
         assert source.value("SELECT @@read_only") == 1
 
     crash()
+    rebuild = stage.rejoin_arguments(candidate, *stage.rebuild_options("dump"))
+    assert "must not be copied" in Commands(stage.dba, random.Random(), kills=(0,)).run(rebuild, "", exit_codes=(1, 3))
     assert "may lack rows" in str(stage.promote(source, accept_loss=True)["warnings"])
     assert stage.wait_source() is source
     stage.wait_protected()

@@ -10,7 +10,8 @@ from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.workload.ledger import TABLE
 
 
-@pytest.mark.parametrize("release", [pytest.param(MYSQL, marks=pytest.mark.long), MARIADB])
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+@pytest.mark.long
 def test_candidate_without_the_databases_is_promotable_only_after_a_rebuild(begin, release):
     stage = begin(release, nodes=1)
     source, candidate = stage.servers

@@ -74,7 +74,7 @@ def poll_server(
     status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS))
     access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
-    boot = _read_boot(server)
+    boot = read_boot(server)
     origins = origin_reader.read(server, boot, variables) if dialect.has_set_persist else None
     mode_changed, starts_fenced = _startup_state(server, variables, access, origins)
     blockers = tuple(promotion_blockers(dialect, variables, semi_sync, read_grants(server)))
@@ -201,6 +201,6 @@ def _startup_state(
     return False, access.is_fenced and access.is_read_only
 
 
-def _read_boot(server: Queries) -> int:
+def read_boot(server: Queries) -> int:
     query = BOOT_TIME.replace("performance_schema", "information_schema") if server.dialect.is_mariadb else BOOT_TIME
     return int(server.required_value(query))

@@ -27,8 +27,6 @@ UNSYNCED_BINLOG: Final = (
 )
 OPTIONAL_GRANT: Final = "SELECT ON performance_schema.*"
 """Lets the admin account on MySQL name the session that holds a lock, and read all settings of a replica."""
-SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
-SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
 _SAFE_APPLIER_SETTINGS: Final = {
     "replica_skip_errors": ("OFF", ""),
     "replica_exec_mode": ("STRICT",),

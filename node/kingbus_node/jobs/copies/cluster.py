@@ -23,6 +23,7 @@ from kingbus_node.dbserver.dba.settings import Settings
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity, read_identity
+from kingbus_node.dbserver.managed.polling import read_boot
 from kingbus_node.jobs.copies.cluster_binlogs import ApiBinlogs
 from kingbus_node.jobs.copies.follow import position_goal
 from kingbus_node.source.abandoned import with_abandoned
@@ -107,6 +108,16 @@ class ClusterView:
         self.refresh()
         identity = read_identity(session).key
         return None if identity == self.source_identity.key else find_doubt(self.state.metadata, identity)
+
+    def refuse_doubted_source(self, session: DbaSession) -> None:
+        """Raise OperationError for a source that may have lost rows in a crash. Its copy would replace better data."""
+        self.refresh()
+        boot = self.state.metadata.lossy_boots.get(str(self.source))
+        if boot is not None and read_identity(session).key == self.source_identity.key and read_boot(session) != boot:
+            raise OperationError(
+                f"{session.address} must not be copied: it may have lost rows in a crash. See `kingbus status`",
+                Reason.DIFFERS,
+            )
 
     def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
         """Return those of a server's GTIDs that the log lacks, after giving them time to arrive."""

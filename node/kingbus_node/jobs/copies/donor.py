@@ -54,6 +54,7 @@ def check_donor(
         raise OperationError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
     if filtered := cluster.find_filtered(donor):
         raise OperationError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
+    cluster.refuse_doubted_source(donor)
     if doubt := cluster.find_doubt(donor):
         raise OperationError(f"{name} must not be copied: it {doubt.describe(name, cluster.source)}", Reason.DIFFERS)
     gtids = read_data_position(donor)
