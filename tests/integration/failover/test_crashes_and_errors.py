@@ -110,8 +110,8 @@ def test_source_that_crashed_without_flushing_stays_fenced_until_it_is_kept_or_r
         wait_unprotected_reason(stage, "may have lost rows")
         assert source.value("SELECT @@read_only") == 1
 
-    crash()
     rebuild = stage.rejoin_arguments(candidate, *stage.rebuild_options("dump"))
+    crash()
     assert "must not be copied" in Commands(stage.dba, random.Random(), kills=(0,)).run(rebuild, "", exit_codes=(1, 3))
     assert "may lack rows" in str(stage.promote(source, accept_loss=True)["warnings"])
     assert stage.wait_source() is source

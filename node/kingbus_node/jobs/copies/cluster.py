@@ -17,7 +17,7 @@ from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
 from kingbus_node.cluster.filtered_replicas import Doubt, Filtered, find_doubt, find_filtered
 from kingbus_node.dbserver.comparison.compare import compare, has_reached
 from kingbus_node.dbserver.dba.channel import channel_users
-from kingbus_node.dbserver.dba.errors import OperationError
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import Settings
 from kingbus_node.dbserver.dialect import Dialect
