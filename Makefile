@@ -213,6 +213,10 @@ soak: venv ## run both simulators on many seeds; with ARGS, only that of Raft (S
 soak-failover: venv ## run the failover simulator on many seeds (SEEDS=50000 ARGS="--jobs 2"); ARGS="--seed 7" prints one history
 	PYTHONPATH=tests $(PY) -m simulation.failover --seeds $(SEEDS) $(ARGS)
 
+.PHONY: guards
+guards: venv ## remove each guard of failover in turn, and list those that no test or seed notices (ARGS="--only promotion.py")
+	PYTHONPATH=tests nice $(PY) -m simulation.guards $(ARGS)
+
 .PHONY: explore
 explore: venv ## check the Raft core in every order of events, within small bounds
 	$(PY) -m tests.simulation.explore

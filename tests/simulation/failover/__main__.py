@@ -6,25 +6,9 @@ import argparse
 import gc
 import sys
 import time
-from functools import partial
 from multiprocessing import Pool
 
-from .mutations import MUTATIONS, without
 from .scenario import run_seed
-
-
-def _run(mutation, seed):
-    with without(mutation):
-        return run_seed(seed)
-
-
-def _find_rule_seeds(seeds):
-    """Print a seed for each entry of `MUTATIONS`, and return whether all have one."""
-    found = {}
-    for name, (known, expected, _) in MUTATIONS.items():
-        found[name] = next((seed for seed in (known, *seeds) if expected in (_run(name, seed).violation or "")), None)
-        print(f"{name}: {found[name]}", flush=True)
-    return None not in found.values()
 
 
 def main():
@@ -33,19 +17,15 @@ def main():
     parser.add_argument("--first", type=int, default=0, help="first seed")
     parser.add_argument("--seed", type=int, help="run only this seed, and print its history")
     parser.add_argument("--jobs", type=int, default=1, help="number of processes")
-    parser.add_argument("--without", choices=sorted(MUTATIONS), help="switch off this rule")
     parser.add_argument("--stop", action="store_true", help="stop at the first failing seed")
-    parser.add_argument("--rules", action="store_true", help="for each rule, find a seed that fails without it")
     options = parser.parse_args()
     if options.seed is not None:
-        print(result := _run(options.without, options.seed))
+        print(result := run_seed(options.seed))
         return 1 if result.violation else 0
     seeds, started = range(options.first, options.first + options.seeds), time.monotonic()
-    if options.rules:
-        return 0 if _find_rule_seeds(seeds) else 1
     failed = switches = 0
     with Pool(options.jobs, gc.freeze) as pool:
-        for done, result in enumerate(pool.imap(partial(_run, options.without), seeds, chunksize=10), 1):
+        for done, result in enumerate(pool.imap(run_seed, seeds, chunksize=10), 1):
             switches += result.switches
             if result.violation:
                 failed += 1

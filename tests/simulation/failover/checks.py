@@ -38,6 +38,9 @@ class Checks:
         self._accepts_loss = False
         self._changed_in = {}  # the last term that has changed each server's access mode
         self._may_fence = set()  # the sessions that have met their server in a state that justifies a fence
+        self._replaced = set()  # the former sources
+        self._promoting_at = 0.0  # when a promotion last kept the leader from its rounds
+        self.acknowledged = None  # the last server that the cluster has read with semi-sync
         for server in world.servers:
             server.on_shown = self._on_shown
 
@@ -51,7 +54,7 @@ class Checks:
 
     def _on_shown(self, server, transactions):
         for one in () if server.has_lost_disk else transactions:
-            if one not in self._shown:
+            if one not in self._shown and not one.is_stray:
                 lapse = self._shown[one] = self._lapses.get(server)
                 is_safe = one in self._world.raft.transactions or lapse is not None
                 self._require(is_safe, f"a client of {server.name} has seen {one}, which the log lacks")
@@ -61,12 +64,21 @@ class Checks:
         term, logged = self._world.raft.term, self._world.raft.transactions
         return [one for one, lapse in self._shown.items() if one in logged or lapse is None or term in lapse.seen_in]
 
+    def _unlogged(self, transactions):
+        return ", ".join(str(one) for one in transactions if one not in self._world.raft.transactions)
+
     def on_metadata(self, old, new, former, last_route):
         world, source = self._world, self._world.source
         self._accepts_loss = self._accepts_loss or bool(new.promotion and new.promotion.accept_loss)
+        if old.promotion is not None:
+            self._promoting_at = world.scheduler.now
+        if source is not former:
+            self._replaced = self._replaced - {source} | {former}
         if source is not former and not source.has_lost_disk:  # while it was being named: see `on_statement`
             lost = ", ".join(str(one) for one in self._blamed() if one not in source.binlog or one in source.skipped)
             self._require(self._accepts_loss or not lost, f"the new source {source.name} lacks {lost}")
+            errant = self._unlogged(source.binlog)
+            self._require(not errant, f"the new source {source.name} has the errant transactions {errant}")
             self._accepts_loss, source.skipped = False, []
             for lapse in filter(None, self._shown.values()):
                 lapse.seen_in.clear()
@@ -85,7 +97,7 @@ class Checks:
             is_sound = world.raft.state.metadata.promotion is None
         else:
             is_sound = server.channel is not None and all(one in world.raft.transactions for one in server.binlog)
-        if not is_sound or server.is_drained or server.has_lost_disk:
+        if not is_sound or server.is_drained or server.has_lost_disk or server.skipped:
             self._may_fence.add(session)
 
     def on_statement(self, session, statement):
@@ -99,6 +111,10 @@ class Checks:
             self._require(is_last, f"the former leader {session.origin} changes {server.name} after its successor")
         if statement.startswith("SET GLOBAL read_only = 0"):
             self._require(not server.has_lost_disk, f"{server.name} is made writable, although it is empty")
+            lost = ", ".join(str(one) for one in server.skipped if one in self._shown)
+            self._require(not lost, f"{server.name} is made writable, although it has lost the rows of {lost}")
+            is_read = self.acknowledged is server and not self._unlogged(server.committed)
+            self._require(is_read, f"{server.name} is made writable before the cluster acknowledges its commits")
         if statement in _FENCES:
             self._require(session in self._may_fence, f"{server.name} is fenced, although nothing is wrong with it")
 
@@ -135,6 +151,30 @@ class Checks:
             is_routed = server is self._world.route or str(server.address) in readers
             self._require(not is_routed, f"applications are still routed to {server.name}, which is gone")
 
+    def check_servers(self):
+        """Check what an undisturbed leader has had the time to do about the servers other than the source."""
+        world = self._world
+        if not self._is_calm():
+            return
+        metadata = world.raft.state.metadata
+        is_idle = metadata.promotion is None and world.scheduler.now > self._promoting_at + NOTICED_WITHIN
+        for server in world.servers:
+            if server is world.source or not server.is_up or server.is_paused or server.has_lost_disk:
+                continue
+            if str(server.address) in metadata.read_route.servers:
+                self._check_reader(server)
+            if is_idle and server in self._replaced and server.channel is None and not server.blocks_logins:
+                self._require(server.is_fenced and not server.clients, f"the former source {server.name} is not fenced")
+
+    def _check_reader(self, server):
+        world = self._world
+        routed = f"reads are routed to {server.name}"
+        due = world.scheduler.now - world.config.source.failover.max_read_lag - NOTICED_WITHIN / 2
+        applied = set(server.binlog)
+        is_behind = any(at < due and one not in applied for one, at in world.raft.transactions.items())
+        self._require(not is_behind, f"{routed}, which is too far behind")
+        self._require(not server.skipped and not self._unlogged(server.binlog), f"{routed}, which has other rows")
+
     def check_status(self):
         """Compare the leader's status with the truth, and return whether it says "protected"."""
         world, controller = self._world, self._world.leader.controller
@@ -143,7 +183,7 @@ class Checks:
             or controller._protection(controller.topology.observe().for_status()).state != "protected"
         ):
             return False
-        unlogged = ", ".join(str(one) for one in self._blamed() if one not in world.raft.transactions)
+        unlogged = self._unlogged(self._blamed())
         self._require(not unlogged, f"status says protected, but the log lacks {unlogged}")
         if self._is_calm():
             sound = [one for one in world.servers if one.is_up and not (one.has_lost_disk or one.is_drained)]

@@ -14,7 +14,9 @@ from kingbus_node.util.errors import CommandRejected
 from .node import rewind
 
 _PATIENCE = 20  # seconds. The leader goes on with a command that the DBA has interrupted
-_ADVICE = re.compile(r"`kingbus (source (?:promote|rejoin \S+|drain \S+)(?: --(?:accept-loss|rewind|undo))?)`")
+_ADVICE = re.compile(
+    r"`kingbus (source (?:promote(?: db\S+)?|rejoin \S+|drain \S+)(?: --(?:accept-loss|rewind|undo))?)`"
+)
 
 
 def run_command(world, command):
@@ -39,6 +41,8 @@ def run_command(world, command):
 def _call(world, controller, verb, *words):
     name = next((word for word in words if not word.startswith("--")), None)
     if verb == "promote":
+        if name == str(world.source.address) and "--accept-loss" in words:
+            world.source.skipped = []
         controller.promote(name, accept_loss="--accept-loss" in words)
     elif verb == "drain":
         controller.drain(name, undo="--undo" in words)

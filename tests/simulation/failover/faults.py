@@ -8,6 +8,8 @@ from .dba import run_command
 from .node import Node
 from .world import configuration
 
+APPLIER_ERRORS = (1032, 1062, 1114, 1146, 1205, 1213, 1396, 1452, 1594, 1677, 3819, 13146)
+
 
 def _last(world):
     world.scheduler.sleep(world.random.choice((0.3, 1, 2, 3, 8)) * world.random.uniform(0.5, 1.2))
@@ -125,6 +127,60 @@ def filter_replica(world):
         world.note(f"the filter on {server.name} is removed")
 
 
+def _replica(world):
+    """Return a running replica that no promotion is working on, or None."""
+    server = world.random.choice([one for one in world.servers if one is not world.source])
+    is_replica = server.is_up and server.channel is not None and not server.has_semi_sync
+    return server if is_replica and world.raft.state.metadata.promotion is None else None
+
+
+def write_on_replica(world):
+    if server := _replica(world):
+        server.write_stray()
+        world.disturb(f"a DBA writes on {server.name}")
+
+
+def slow_down_replica(world):
+    if server := _replica(world):
+        world.lags[server] += 60
+        world.note(f"the applier of {server.name} stands still")
+        _last(world)
+        world.lags[server] -= 60
+        world.note(f"the applier of {server.name} goes on")
+
+
+def fail_transaction(world):
+    """Stop an applier. The DBA skips the transaction or tries it again. A skip before any poll would go unseen."""
+    if not (server := _replica(world)):
+        return
+    channel = server.channel
+    server.applier_error = world.random.choice(APPLIER_ERRORS)
+    world.disturb(f"the next transaction fails on {server.name} with error {server.applier_error}")
+    is_known = world.scheduler.wait_until(lambda: find_doubt(world.raft.state.metadata, server.identity.key), 3)
+    server.applier_error = 0
+    if server.channel is channel and channel.failed is not None:
+        if is_known and world.random.random() < 0.6:
+            server.skip_failed()
+            world.note(f"a DBA skips {channel.failed} on {server.name}")
+        server.start_replication()
+        world.disturb(f"a DBA starts replication on {server.name}")
+
+
+def crash_with_lossy_flush(world):
+    """Crash a server that keeps GTIDs without rows. A setting that is briefer than a poll would go unseen."""
+    server = _server(world)
+    server.has_lossy_flush = True
+    world.disturb(f"a DBA sets innodb_flush_log_at_trx_commit = 0 on {server.name}")
+
+    def is_known():
+        return world.raft.state.metadata.lossy_boots.get(str(server.address)) == server.boot
+
+    if world.scheduler.wait_until(is_known, 3) and server.is_up and server.has_lossy_flush:
+        if not server.is_drained:
+            server.lose_unflushed()
+        crash_server(world, server)
+
+
 def promote(world):
     others = [f" {server.address}" for server in world.servers if server is not world.source]
     run_command(world, f"source promote{world.random.choice(['', *others])}")
@@ -168,6 +224,8 @@ def describe(config):
     )
 
 
-CAUSES = (crash_server, lose_server, cut_network, turn_semi_sync_off, filter_replica, promote, promote, drain)
+_REPLICA_FAULTS = (filter_replica, write_on_replica, slow_down_replica, fail_transaction)
+_SERVER_FAULTS = (crash_server, crash_with_lossy_flush, lose_server, cut_network, turn_semi_sync_off)
+CAUSES = (*_SERVER_FAULTS, *_REPLICA_FAULTS, promote, promote, promote, drain)
 """These make the leader act."""
 FAULTS = (*CAUSES, pause_server, crash_node, pause_node, transfer_leadership, transfer_leadership, rejoin, reconfigure)

@@ -104,6 +104,8 @@ class Session(RealExecutor):
             try:
                 for statement in () if self.is_lost else statements:
                     self.network.on_statement(self, statement)
+                    self.server.statements.append(statement)
+                    self.server.on_statement(statement)
                     sql.execute(self.server, statement)
             except QueryError as error:
                 errors.append(error)
@@ -129,7 +131,7 @@ def _upstream(server):
 def _poll(server):
     is_on, hides_start = server.has_semi_sync, server.dialect.is_mariadb and server.mode_changed
     counts = {"waiting": len(server.waiting), "unacknowledged": server.unacknowledged}
-    return replace(
+    status = replace(
         MYSQL,
         dialect=server.dialect,
         identity=server.identity,
@@ -144,7 +146,9 @@ def _poll(server):
         scheduler_on=False,
         is_drained=server.is_drained,
         unfinished=server.is_unfinished,
+        has_lossy_flush=server.has_lossy_flush,
     )
+    return replace(status, **server.polled) if server.polled else status
 
 
 class _Modelled:

@@ -121,6 +121,8 @@ class Reader:
             if (is_heard and session.is_lost) or silence > 3 * HEARTBEAT:
                 raise Disconnected("lost the connection")
             self._report(SourceState.CONNECTED, server, semi_sync=semi_sync, is_silent=silence > 1.5 * HEARTBEAT)
+            if semi_sync:
+                self._world.checks.acknowledged = server
             if is_heard:
                 server.acknowledge(logged)
                 if new := [one for one in server.binlog if one not in logged]:

@@ -41,7 +41,7 @@ def run_seed(seed):
     return Result(seed, run_world(world), world.history, world.raft.state.metadata.settings.switches)
 
 
-def run_world(world, script=None):
+def run_world(world, script=None, *, must_recover=True):
     """Return the violation, if there is one. `script` is called with the world, in place of random faults."""
     world.note(f"{world.dialect.product}, {faults.describe(world.config)}")
     with (
@@ -50,7 +50,7 @@ def run_world(world, script=None):
         patch.object(rejoin, "plaintext_password", lambda *_: "secret"),
     ):
         try:
-            world.scheduler.run(partial(_Scenario(world).run, script), world.checks.after_step)
+            world.scheduler.run(partial(_Scenario(world).run, script, must_recover), world.checks.after_step)
         except ViolationError as error:
             return str(error)
     return None
@@ -112,13 +112,14 @@ class _Scenario:
                 return False
         return True
 
-    def run(self, script):
+    def run(self, script, must_recover):
         self._set_up()
         if script is None:
             self._inject_faults()
         else:
             script(self._world)
-        self._recover()
+        if must_recover:
+            self._recover()
 
     def _set_up(self):
         world = self._world

@@ -203,5 +203,8 @@ class Thread:
         self._target()
         self._ended.set()
 
+    def is_alive(self):
+        return not self._ended.is_set()
+
     def join(self, timeout=None):
         self._ended.wait(timeout)

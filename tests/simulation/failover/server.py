@@ -26,6 +26,11 @@ class Transaction:
     writer: ServerIdentity
     number: int
     changes_account: bool = False
+    is_stray: bool = False  # a DBA has written it on a replica
+
+    @property
+    def gtid(self):
+        return f"{self.writer.uuid}:{self.number}" if self.writer.uuid else f"0-{self.writer.server_id}-{self.number}"
 
     def __str__(self):
         return f"db{self.writer.server_id}:{self.number}"
@@ -56,6 +61,8 @@ class Channel:
     knows_source: bool = False
     has_failed: bool = False  # its last attempt to connect
     has_filter: bool = False
+    error: int = 0  # the code with which its applier has stopped
+    failed: Transaction | None = None  # at which it has stopped
 
 
 class Server:
@@ -67,6 +74,9 @@ class Server:
         self.on_shown = lambda _server, _transactions: None  # called with what a client has seen
         self._number, self._ids = number, count(1)
         self.boot = 0
+        self.statements = []  # the changes that it has been sent
+        self.on_statement = lambda _statement: None  # for scripted cases. It runs first, and may raise QueryError
+        self.polled = {}  # for scripted cases: the fields of `PolledServer` that the model lacks
         self.replace_disk()
         self.has_lost_disk = False
         self.start()
@@ -77,6 +87,7 @@ class Server:
         self.committed, self.waiting = [], []  # together they are its binlog
         self.skipped = []  # it has their GTIDs, but not their rows
         self.applied = ""  # gtid_slave_pos
+        self.applier_error = 0  # the code with which it fails to apply any transaction
         self.channel, self.starts_fenced, self.has_accounts, self.is_unfinished = None, False, True, False
 
     def start(self):
@@ -85,9 +96,14 @@ class Server:
         self.is_up, self.is_paused, self.boot = True, False, max(self.boot + 1, int(self.scheduler.unix_time))
         self.is_fenced = self.is_read_only = self.starts_fenced
         self.mode_changed = self.is_drained = self.has_semi_sync = False
+        self.has_lossy_flush = False  # innodb_flush_log_at_trx_commit is 0
         self.unacknowledged, self._killed = 0, set()
         if self.channel is not None:
             self.channel = Channel(self.channel.node)
+
+    def lose_unflushed(self):
+        """Lose the rows of the last commits in a crash. The binlog keeps their GTIDs."""
+        self.skipped += self.committed[-2:]
 
     def crash(self):
         self.is_up, self.is_paused, self.clients = False, False, []
@@ -127,13 +143,15 @@ class Server:
         client.has_succeeded = False
         if self.is_read_only or client not in self.clients:
             return False
-        numbers = (one.number for one in self.binlog if one.writer.uuid == self.identity.uuid)
-        client.commit = Transaction(self.identity, max(numbers, default=0) + 1, changes_account)
+        client.commit = Transaction(self.identity, self._next_number(), changes_account)
         self.waiting.append(client.commit)
         self.written.notify_all()
         if not self.has_semi_sync:
             self._finish(len(self.waiting))
         return True
+
+    def _next_number(self):
+        return max((one.number for one in self.binlog if one.writer.uuid == self.identity.uuid), default=0) + 1
 
     def _finish(self, number):
         if self._killed.intersection(self.waiting[number : number + 1]):
@@ -153,12 +171,35 @@ class Server:
 
     def apply(self, transaction):
         """With semi-sync on, the applier's commits wait too."""
+        if self.applier_error:
+            self.channel.is_applying = False
+            self.channel.error = self.applier_error
+            self.channel.failed = transaction
+            return
         if self.channel.has_filter or transaction.writer.server_id == self.identity.server_id:
             self.skipped.append(transaction)
         self.applied = f"0-{transaction.writer.server_id}-{transaction.number}"
         (self.waiting if self.has_semi_sync else self.committed).append(transaction)
 
     # Administrators
+
+    def write_stray(self):
+        """Commit a transaction in spite of read_only."""
+        self.committed.append(Transaction(self.identity, self._next_number(), is_stray=True))
+
+    def skip_failed(self):
+        """Give the server the GTID of the transaction at which its applier has stopped, without the rows."""
+        self.applier_error = 0
+        self.skipped.append(self.channel.failed)
+        self.apply(self.channel.failed)
+
+    def start_replication(self):
+        if (channel := self.channel) is not None:
+            channel.is_receiving = True
+            channel.is_applying = True
+            channel.has_failed = False
+            channel.error = 0
+            channel.failed = None
 
     def set_semi_sync(self, *, enabled):
         self.has_semi_sync = enabled

@@ -99,9 +99,30 @@ def _channels(server):
         "Auto_Position": "1",
         "Last_IO_Errno": "2003" if channel.has_failed else "",
         "Last_IO_Error": "cannot connect to its source" if channel.has_failed else "",
+        "Last_SQL_Errno": str(channel.error),
+        "Last_SQL_Error": f"failed executing transaction '{channel.failed.gtid}'" if channel.error else "",
         "Replicate_Ignore_DB": "shop" if channel.has_filter else "",
     }
-    return [row | dict.fromkeys(("Master_Log_File", "Relay_Master_Log_File", "Last_SQL_Error"), "")]
+    return [row | dict.fromkeys(("Master_Log_File", "Relay_Master_Log_File"), "")]
+
+
+@_handles(r"SHOW (?:MASTER|BINARY LOG) STATUS")
+def _binlog_end(server):
+    """Report one file, in which each transaction takes one byte."""
+    return [defaultdict(str, File="bin.000001", Position=str(len(server.binlog)))]
+
+
+@_handles(r"SHOW BINLOG EVENTS IN \S+ FROM (\d+) LIMIT (\d+)")
+def _binlog_events(server, position, limit):
+    """List the GTID events. A skipped transaction has none on MariaDB, and one with the server's own id on MySQL."""
+    events = []
+    for one in server.binlog[int(position) :]:
+        if one in server.skipped and server.dialect.is_mariadb:
+            continue
+        writer = server.identity if one in server.skipped else one.writer
+        info = f"BEGIN GTID {one.gtid}" if server.dialect.is_mariadb else f"SET @@SESSION.GTID_NEXT= '{one.gtid}'"
+        events.append({"Event_type": "Gtid", "Server_id": str(writer.server_id), "Info": info})
+    return events[: int(limit)]
 
 
 @_handles(r"SELECT (?:WAIT_FOR_EXECUTED_GTID_SET|MASTER_GTID_WAIT)\('([^']*)', (\d+)")
@@ -138,6 +159,21 @@ def _check_drain(server):
 @_handles(r"SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
 def _persist_fence(server):
     server.starts_fenced = True
+
+
+@_handles(r"RESET PERSIST IF EXISTS (?:super_read_only|offline_mode)")
+def _unpersist_fence(server):
+    server.starts_fenced = False
+
+
+@_handles(r"SET (?:GLOBAL|PERSIST) innodb_flush_log_at_trx_commit = 1")
+def _flush_commits(server):
+    server.has_lossy_flush = False
+
+
+@_handles(r"SET GLOBAL tx_read_only = ")
+def _refuse_privileged_writes(_server):
+    """Do nothing, because no client of the model passes read_only."""
 
 
 @_handles(r"(SET GLOBAL init_(?:replica|slave) .*)")
@@ -193,8 +229,7 @@ def _rotate_binlog(server):
 
 @_handles(r"START ")
 def _start(server):
-    if (channel := server.channel) is not None:
-        channel.is_receiving, channel.is_applying, channel.has_failed = True, True, False
+    server.start_replication()
 
 
 @_handles(r"CHANGE .*_HOST = '([^']+)'")

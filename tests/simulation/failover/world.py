@@ -27,7 +27,7 @@ _TICK = 0.1
 @cache
 def configuration(servers, mode, rejoin):
     """The waits are the shortest that are allowed, because virtual time costs CPU time too."""
-    failover = {"mode": mode, "rejoin": rejoin, "after": 1, "stalled_after": 5}
+    failover = {"mode": mode, "rejoin": rejoin, "after": 1, "stalled_after": 5, "max_read_lag": 3}
     failover["candidates"] = [f"db{number}:3306" for number in range(2, servers + 1)]
     source = {"endpoints": ["db1:3306"], "user": "kingbus", "failover": failover}
     return Config.model_validate(
@@ -45,6 +45,7 @@ class World:
         self.network = Network(self.scheduler, self.servers, self.disturb)
         self.source = self.route = self.servers[0]  # by the committed metadata
         self.written_at = 0.0  # when the application began its last commit that has succeeded
+        self.account_rate = 0.03  # the share of its commits that change an account
         self.on_change = lambda: None  # called for each change of the metadata
         self.triggers = {}  # for scripted cases: what happens right after a line of the history
         file = CurrentFile(1, "bin.000001", "bin.000001", 1, 4, closed=False)
@@ -103,6 +104,7 @@ class World:
     def _tick(self):
         self.scheduler.later(_TICK, self._tick)
         self.raft.tick()
+        self.checks.check_servers()
         for server in self.servers:
             if server.is_up and not server.is_paused and server.channel is not None and server.channel.is_receiving:
                 self._replicate(server, server.channel)
@@ -117,7 +119,7 @@ class World:
         if channel.is_connected and channel.is_applying and node.state is self.raft.state:
             known, due = set(server.committed), self.scheduler.now - self.lags[server]
             for transaction, committed_at in self.raft.transactions.items():
-                if transaction not in known and committed_at <= due and not server.waiting:
+                if transaction not in known and committed_at <= due and channel.is_applying and not server.waiting:
                     server.apply(transaction)
 
     def _write(self, follows_route):
@@ -132,7 +134,7 @@ class World:
                 client = None
                 continue
             began = self.scheduler.now
-            if server.write(client, changes_account=self.random.random() < 0.03):
+            if server.write(client, changes_account=self.random.random() < self.account_rate):
                 self._await_answer(server, client)
             elif client in server.clients:
                 server.clients.remove(client)

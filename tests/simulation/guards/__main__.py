@@ -1,0 +1,99 @@
+"""Remove each guard of kingbus_node.failover in turn, and list those without which no test or seed fails."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import importlib
+import json
+import pkgutil
+import re
+import sys
+from collections import Counter
+from functools import partial
+
+import pytest
+from _pytest.runner import runtestprotocol
+from support.paths import ROOT
+
+from .syntax import Switches
+from .trials import Verdict, judge, measure
+
+PACKAGE = "kingbus_node.failover"
+TESTS = ("unit/failover", "unit/healing/test_rejoin_decisions.py", "simulation/failover")
+SEED_TESTS = ROOT / "tests/simulation/failover/test_seeds.py"  # left out, because the seeds run one by one here
+RESULTS = ROOT / "build/guards.json"
+
+
+def _test_passes(item):
+    return not any(report.failed for report in runtestprotocol(item, log=False))
+
+
+def _seed_passes(seed):
+    from simulation.failover.scenario import run_seed  # it imports the package, which must get its switches first
+
+    return run_seed(seed).violation is None
+
+
+class _Run:
+    """Takes over from pytest once that has collected the tests."""
+
+    def __init__(self, switches, options):
+        self._switches = switches
+        self._options = options
+        self._results = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
+
+    def pytest_runtestloop(self, session):
+        if session.testsfailed:
+            raise session.Interrupted("the tests cannot be collected")
+        trials = list(self._measure(session))
+        gc.freeze()  # or each child would copy the whole heap
+        guards = [guard for guard in self._switches.guards if re.search(self._options.only, guard.name)]
+        verdicts = Counter(self._judge(guard, trials) for guard in guards)
+        print(f"{len(guards)} guards. " + ", ".join(f"{verdict}: {verdicts[verdict]}" for verdict in Verdict))
+        session.testsfailed += sum(count for verdict, count in verdicts.items() if not verdict.is_noticed)
+        return True
+
+    def _measure(self, session):
+        tests = {item.nodeid: partial(_test_passes, item) for item in session.items}
+        seeds = {f"seed {seed}": partial(_seed_passes, seed) for seed in range(self._options.seeds)}
+        for name, passes in (tests | seeds).items():
+            if trial := measure(self._switches, name, passes):
+                yield trial
+            else:
+                print(f"left out, because it fails with all guards on: {name}", flush=True)
+                session.testsfailed += 1
+
+    def _judge(self, guard, trials):
+        last_verdict, last_trial = self._results.get(guard.name, (None, ""))
+        if self._options.unnoticed and last_trial:
+            return Verdict(last_verdict)
+        verdict, trial = judge(self._switches, guard, trials, self._options.seconds, last_trial)
+        self._results[guard.name] = verdict, trial
+        RESULTS.write_text(json.dumps(self._results, indent=1))
+        if not verdict.is_noticed:
+            print(f"{guard.name}  (line {guard.line}, {verdict})", flush=True)
+        return verdict
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m simulation.guards", description=__doc__)
+    parser.add_argument("--only", default="", metavar="REGEX", help="select guards by their file, function or code")
+    parser.add_argument("--unnoticed", action="store_true", help="skip the guards that an earlier run has noticed")
+    parser.add_argument("--seeds", type=int, default=300, help="number of seeds")
+    parser.add_argument("--seconds", type=float, default=30, help="CPU time to spend on one guard")
+    options = parser.parse_args()
+    switches = Switches(PACKAGE)
+    sys.meta_path.insert(0, switches)
+    for module in pkgutil.walk_packages(importlib.import_module(PACKAGE).__path__, f"{PACKAGE}."):
+        importlib.import_module(module.name)
+    RESULTS.parent.mkdir(exist_ok=True)
+    paths = [str(ROOT / "tests" / path) for path in TESTS]
+    return pytest.main(
+        [*paths, f"--ignore={SEED_TESTS}", "-k", "not without_its_rule", "-qq", "--tb=native"],
+        [_Run(switches, options)],
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())
