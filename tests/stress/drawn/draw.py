@@ -54,12 +54,13 @@ def known_fault(drawn: Draw) -> str:
     if "accounts" in drawn.work and drawn.fault == "cut-off":
         return "an account change while all sessions of the cluster are reset"
     is_lossy = drawn.risks.get("source-durability", "").startswith("flush")
-    if is_lossy and drawn.fault in SOURCE_CRASHES and _damages_candidate(drawn):
-        return "a crash of a source that is not durable, while its candidate may lack rows too"
+    if is_lossy and drawn.fault in SOURCE_CRASHES and _disqualifies_candidate(drawn):
+        return "a crash of a source that is not durable, while a candidate cannot be promoted"
     return ""
 
 
-def _damages_candidate(drawn: Draw) -> bool:
+def _disqualifies_candidate(drawn: Draw) -> bool:
     if drawn.risks.get("candidate-durability", "").endswith("-crash"):
         return True
-    return "skipped-transaction" in drawn.risks or "dump-import" in drawn.work or "candidate-filter" in drawn.work
+    causes = {"skipped-transaction", "dump-import", "candidate-filter", "candidate-setting"}
+    return not causes.isdisjoint([*drawn.risks, *drawn.work])
