@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from contextlib import closing, contextmanager
 
 import pymysql
@@ -11,6 +13,7 @@ from integration.failover.test_reload import reload, write
 from support.commands import kingbus
 from support.failover.hook import run_hook
 from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command
+from support.servers.domains import try_delete_domain, write_in_domain
 from support.servers.repeating import repeating
 from support.tools import haproxy
 
@@ -19,6 +22,7 @@ from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
+from kingbus_node.failover.protection import Reason
 from kingbus_node.jobs.cluster_files.setup.haproxy import configuration
 from kingbus_node.util.addresses import Address
 
@@ -101,6 +105,47 @@ def test_reads_avoid_a_replica_that_is_behind_or_comes_back_empty(begin, pool, r
         reader.wait_for(None)
         assert not any(server.takes_reads for server in leader.local_status().servers)
     assert empty.port not in reader.reached
+
+
+@pytest.mark.long
+def test_lag_is_not_zero_for_a_new_domain_or_a_silent_source(begin):
+    stage = begin(MARIADB, nodes=1, failover={"max_read_lag": "2s"})
+    source, replica = stage.servers
+    leader = stage.cluster.wait_leader()
+
+    def wait_replica(**expected):
+        def found():
+            return {name: getattr(leader.local_status().servers[1], name) for name in expected}
+
+        wait_until(lambda: found() == expected, 60, str(expected), interval=0.2, found=lambda: status(stage))
+
+    wait_caught_up(source, replica)
+    wait_replica(takes_reads=True)
+    with closing(replica.connect()) as blocker:
+        blocker.query(f"LOCK TABLES {TABLE} READ")
+        write_in_domain(source, 7, [f"INSERT INTO {TABLE} VALUES (1, 1)"])
+        wait_replica(read_obstacle="is more than 2 s behind")
+    wait_replica(takes_reads=True)
+
+    for server in (source, replica):
+        wait_until(lambda server=server: try_delete_domain(server, 7), 60, "the domain to be deleted", interval=0.5)
+    source.sql(f"INSERT INTO {TABLE} VALUES (1, 2)")  # a replica may omit the domain once it is past the deletion
+    wait_caught_up(source, replica)
+    replica.sql("STOP REPLICA", "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
+    wait_replica(takes_reads=False)
+    replica.sql("START REPLICA")
+    wait_replica(takes_reads=True, applied_lag_seconds=0)
+    stage.wait_protected()
+
+    os.kill(source.pid, signal.SIGSTOP)
+    try:
+        wait_replica(takes_reads=False, applied_lag_seconds=None)
+        wait_until(lambda: Reason.LAST_SEEN_PROTECTED in stage.view()["protected"]["reasons"], 60, "a failed poll")
+    finally:
+        source.kill()
+    stage.proxy(source).close()
+    wait_replica(takes_reads=True, applied_lag_seconds=0)
+    assert Reason.LAST_SEEN_PROTECTED in stage.view()["protected"]["reasons"]
 
 
 def test_advice_fits_a_stopped_applier_and_a_read_replica(begin):

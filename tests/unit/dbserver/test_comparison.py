@@ -136,14 +136,11 @@ def test_first_gtids_beyond_another_set() -> None:
         ("0-1-5", {}, "1-1-3"),
         ("0-1-5", {"deleted_domains": {1}}, ""),
         ("0-1-5", {"deleted_domains": {0}}, "1-1-3"),
-        ("0-1-5", {"ignore_unknown_domains": True}, ""),
-        ("0-1-4", {"ignore_unknown_domains": True}, "0-1-5"),
-        ("0-1-5,1-1-2", {"deleted_domains": {1}, "ignore_unknown_domains": True}, "1-1-3"),
+        ("0-1-5,1-1-2", {"deleted_domains": {1}}, "1-1-3"),
         ("", {"deleted_domains": {0, 1}}, "0-1-5,1-1-3"),
-        ("", {"ignore_unknown_domains": True}, "0-1-5,1-1-3"),
     ],
 )
-def test_unknown_mariadb_domain_is_missing_unless_an_option_excuses_it(state, options, missing) -> None:
+def test_unknown_mariadb_domain_is_missing_unless_it_was_deleted(state, options, missing) -> None:
     assert str(compare(mariadb(state), mariadb("0-1-5,1-1-3")).missing(**options)) == missing
 
 

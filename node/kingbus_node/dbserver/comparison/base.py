@@ -45,12 +45,11 @@ class Comparison(ABC):
         """Return the server as it was before its errant transactions, which must be its last."""
 
     @abstractmethod
-    def missing(self, *, deleted_domains: Collection[int] = (), ignore_unknown_domains: bool = False) -> ExecutedSet:
+    def missing(self, *, deleted_domains: Collection[int] = ()) -> ExecutedSet:
         """Return the log's transactions that the server lacks. Those that it is committing are not missing.
 
         An idle domain can be deleted from a MariaDB server. A domain that the server does not know is missing unless
-        it is in `deleted_domains`; `ignore_unknown_domains` is for callers that cannot tell which were deleted.
-        Neither excuses a server that knows no domain of the log.
+        it is in `deleted_domains`, and the server has all transactions of some other domain.
         """
 
     @abstractmethod

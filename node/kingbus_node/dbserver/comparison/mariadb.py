@@ -34,14 +34,12 @@ class MariadbComparison(Comparison):
         position = MariadbState.by_sequence([*logged, *applied]).position()
         return replace(self._server, executed=MariadbState.by_sequence(logged), applied=MariadbState(position.values()))
 
-    def missing(self, *, deleted_domains: Collection[int] = (), ignore_unknown_domains: bool = False) -> MariadbState:
+    def missing(self, *, deleted_domains: Collection[int] = ()) -> MariadbState:
         position = self._log.position()
         behind = [last for last in position.values() if not self._logged.has(last) and not self._has_applied(last)]
         unknown = {domain for domain in position if not (self._logged.newest(domain) or self._applied.newest(domain))}
         excused: set[int] = set()
-        if ignore_unknown_domains and len(unknown) < len(position):
-            excused = unknown
-        elif len(behind) < len(position):
+        if len(behind) < len(position):
             excused = unknown.intersection(deleted_domains)
         return MariadbState(gtid for gtid in behind if gtid.domain not in excused)
 

@@ -28,7 +28,7 @@ class MysqlComparison(Comparison):
     def without_errant(self) -> ServerGtids:
         return replace(self._server, executed=self._executed - self.errant(), committing=GtidSet())
 
-    def missing(self, *, deleted_domains: Collection[int] = (), ignore_unknown_domains: bool = False) -> GtidSet:
+    def missing(self, *, deleted_domains: Collection[int] = ()) -> GtidSet:
         return self.unapplied() - self._server.committing
 
     def unapplied(self, *, deleted_domains: Collection[int] = ()) -> GtidSet:
