@@ -15,7 +15,14 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, ServerError
+from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
+from kingbus_node.dbserver.managed.temporary_tables import (
+    DRAIN_WAIT,
+    describe_open_tables,
+    pause_applier,
+    resume_applier,
+)
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.rejoin_decisions import why_not_clean
@@ -37,6 +44,8 @@ _READERS_WAIT: Final = 1.5
 """Seconds between a replica's leaving the route for reads and its fence. kube-proxy applies one change a second."""
 _COMMAND_TIMEOUT: Final = 60.0
 _UNDO_WAIT: Final = 10.0
+_HOOK_TEMPORARY_TABLES_WAIT: Final = 1.0
+"""Replaces `DRAIN_WAIT` after the shutdown hook has marked a replica, because that wait holds up the leader's round."""
 _POLL_INTERVAL: Final = 0.05
 
 
@@ -56,6 +65,7 @@ class _Drain:
     next_switchover: float = 0.0  # infinite from a request until the server is fenced
     is_fencing: bool = False  # it may be fenced, and still have clients
     is_done: bool = False
+    stops_privileged: bool = False  # see `ManagedServer.fence_for_shutdown`
 
 
 def _may_get_readers(seen: Observation, endpoint: Address, status: PolledServer, drain: _Drain) -> bool:
@@ -66,6 +76,13 @@ def _may_get_readers(seen: Observation, endpoint: Address, status: PolledServer,
         drain.since = runtime.monotonic()
         return True
     return runtime.monotonic() < drain.since + _READERS_WAIT
+
+
+def _has_late_commits(seen: Observation, endpoint: Address, status: PolledServer) -> bool:
+    """Return whether clients have tried to commit on a drained MariaDB source since it was replaced."""
+    if endpoint == seen.source or status.upstream is not None or status.dialect.has_super_read_only:
+        return False
+    return status.semi_sync.is_enabled and (status.commits_waiting or bool(seen.errant_gtids(status)))
 
 
 class Drainer:
@@ -110,9 +127,19 @@ class Drainer:
                     status = server.poll()
                     if status.is_drained and status.access.is_fenced:  # perhaps by the hook, and unseen so far
                         self._topology.record(leader_term, Metadata.writable.to(False))
+                if endpoint != self._topology.source():
+                    self._prepare_applier(endpoint, server, drained=drained)
                 server.set_drained(self._topology.deadline(), drained=drained)
         except ServerError as error:
             raise CommandRejected(f"the leader cannot change {endpoint}: {error}", Rejection.UNAVAILABLE) from error
+
+    def _prepare_applier(self, endpoint: Address, server: ManagedServer, *, drained: bool) -> None:
+        """Get a replica's applier ready for a restart, or undo that. Raises CommandRejected."""
+        if not drained:
+            if server.is_drained():
+                resume_applier(server, self._topology.deadline)
+        elif not pause_applier(server, self._topology.deadline, DRAIN_WAIT):
+            raise CommandRejected(describe_open_tables(endpoint))
 
     def _await(
         self, leader_term: LeaderTerm, endpoint: Address, condition: Callable[[PolledServer], bool], seconds: float
@@ -169,7 +196,8 @@ class Drainer:
 
     def _fence(self, leader_term: LeaderTerm, endpoint: Address, status: PolledServer, drain: _Drain) -> None:
         is_routed = endpoint == self._topology.source() and self._topology.metadata.writable is not False
-        if is_routed or drain.is_fencing or not status.access.is_fenced:
+        is_passed = not drain.stops_privileged and _has_late_commits(self._topology.observe(), endpoint, status)
+        if is_routed or is_passed or drain.is_fencing or not status.access.is_fenced:
             with self._topology.connect(endpoint) as server:
                 seen, status = self._topology.observe_again(leader_term, endpoint, server)
                 if not status.is_drained:
@@ -180,9 +208,19 @@ class Drainer:
                 logger.warning("fencing %s: it is drained", endpoint)
                 with self._topology.changing(endpoint):
                     drain.is_fencing = True
-                    server.fence(self._topology.deadline())
+                    if status.upstream is not None:  # first, because the hook takes the fence as leave to stop
+                        self._try_pausing(endpoint, server)
+                    if _has_late_commits(seen, endpoint, status):
+                        server.fence_for_shutdown(self._topology.deadline())
+                        drain.stops_privileged = True
+                    else:
+                        server.fence(self._topology.deadline())
         drain.is_fencing, drain.is_done = False, True
         drain.next_switchover = min(drain.next_switchover, runtime.monotonic() + _RETRY_AFTER)
+
+    def _try_pausing(self, endpoint: Address, server: ManagedServer) -> None:
+        if not pause_applier(server, self._topology.deadline, _HOOK_TEMPORARY_TABLES_WAIT):
+            logger.warning("%s is about to stop with replicated temporary tables, and may need a rebuild", endpoint)
 
     def rejoin_returned(self, leader_term: LeaderTerm) -> None:
         """Make a source that was drained and replaced a replica, once its mark is gone. A refusal is not retried."""

@@ -20,6 +20,7 @@ from kingbus_node.failover.decisions import (
     protected_servers,
     skipping_replicas,
 )
+from kingbus_node.failover.fenced_writes import FencedWrites
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.promotion import Progress, PromotionRunner
 from kingbus_node.failover.replica_decisions import ReplicaAction, decide_replica
@@ -29,6 +30,7 @@ from kingbus_node.failover.state import event_metadata
 from kingbus_node.failover.topology import Topology, with_known_source
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.store.metadata import Metadata, Writable
+from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -45,6 +47,7 @@ class TopologyReconciler:
         self._repointer = Repointer(topology)
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
         self._fencing: set[Address] = set()  # servers that were fenced, but may still have clients
+        self._fenced_writes = FencedWrites()
 
     def reconcile_source(self, leader_term: LeaderTerm) -> None:
         """Keep the source writable, or fence it. Raises CommandRejected for what an administrator must solve."""
@@ -94,12 +97,14 @@ class TopologyReconciler:
         """Keep the other servers read-only and on a working node, and fence former sources that are not replicas."""
         seen, problems = self._topology.observe(), []
         for endpoint in seen.polls:
-            if decide_replica(seen, endpoint, may_have_clients=endpoint in self._fencing) is not None:
-                try:
+            try:
+                if decide_replica(seen, endpoint, may_have_clients=endpoint in self._fencing) is not None:
                     with self._topology.connect(endpoint) as server:
                         self._correct_replica(leader_term, endpoint, server)
-                except ServerError as error:  # continue with the remaining servers
-                    problems.append((endpoint, f"{endpoint}: {error}"))
+                elif self._fenced_writes.keep_coming(seen, endpoint, runtime.monotonic()):
+                    self._hold_commits(leader_term, endpoint)
+            except ServerError as error:  # continue with the remaining servers
+                problems.append((endpoint, f"{endpoint}: {error}"))
         seen = self._topology.observe()
         for endpoint in seen.polls:
             if (status := seen.status(endpoint)) is not None:
@@ -136,6 +141,17 @@ class TopologyReconciler:
                     server.unfence(self._topology.deadline())
             else:
                 server.stop_writes(self._topology.deadline())
+
+    def _hold_commits(self, leader_term: LeaderTerm, endpoint: Address) -> None:
+        """Make the commits on a fenced server wait for an acknowledgement, which never comes."""
+        with self._topology.connect_for_changes(endpoint) as server:
+            seen, status = self._topology.observe_again(leader_term, endpoint, server)
+            if not self._fenced_writes.keep_coming(seen, endpoint, runtime.monotonic()):
+                return
+            logger.warning("enabling semi-sync on %s: privileged clients keep writing to it, past its fence", endpoint)
+            if status.upstream is not None:  # its applier would wait too
+                server.stop_replication(self._topology.deadline())
+            server.enable_semi_sync(self._topology.deadline())
 
     def record_polls(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata what later polls may not show, such as a server's startup settings."""

@@ -14,6 +14,7 @@ from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
+from kingbus_node.dbserver.managed.privileged_clients import FencePassed
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.failover.dry_run import recorded_statements
@@ -130,7 +131,7 @@ def _start_replica(
     if status.is_drained:
         raise CommandRejected(f"{endpoint} {describe_drained(endpoint)}")
     if seen.needs_fencing(endpoint, status) and not status.unfinished:
-        server.fence(topology.deadline())
+        _fence_former_source(topology, endpoint, server)
         seen, status = topology.observe_again(leader_term, endpoint, server)
     if filtered := seen.why_filtered(endpoint, status):
         raise CommandRejected(f"{endpoint} {filtered}")
@@ -162,6 +163,17 @@ def _start_replica(
     seen, status = topology.observe_again(leader_term, endpoint, server)
     if seen.is_stranded(endpoint, status):
         repoint(topology, leader_term, endpoint, server, urgent=True)
+
+
+def _fence_former_source(topology: Topology, endpoint: Address, server: ManagedServer) -> None:
+    """Fence a server, and let its sessions log their last transactions. Raises CommandRejected if applications come
+    back that could write to it as a replica.
+    """
+    may_come_back = not server.dialect.has_super_read_only and server.has_clients()
+    server.fence(topology.deadline())
+    server.await_killed()
+    if may_come_back and (applications := server.watch_for_applications()):
+        raise CommandRejected(str(FencePassed(endpoint, applications)))
 
 
 def _verify_replicating(

@@ -71,6 +71,8 @@ def _is_left_over(seen: Observation, endpoint: Address, status: PolledServer) ->
     """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""
     if status.upstream is None:
         return False
+    if status.access.is_fenced and seen.needs_fencing(endpoint, status):
+        return False  # semi-sync may be holding the commits of its clients: see `fenced_writes`
     return status.semi_sync.is_enabled or (not status.upstream.running and _needs_restart(seen, endpoint))
 
 

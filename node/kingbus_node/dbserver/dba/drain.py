@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
@@ -15,6 +16,12 @@ from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
+from kingbus_node.dbserver.managed.temporary_tables import (
+    DRAIN_WAIT,
+    describe_open_tables,
+    pause_applier,
+    resume_applier,
+)
 from kingbus_node.util.addresses import Address
 
 
@@ -35,6 +42,8 @@ class DirectDrain:
     def drain(self, seconds: float) -> None:
         """Mark the server, give a leader up to `seconds` to switch over, and fence it."""
         with self._connect() as (session, server):
+            if not pause_applier(server, lambda: None, DRAIN_WAIT):
+                raise OperationError(describe_open_tables(self._address), Reason.IN_USE)
             server.set_drained(drained=True)
             # Only a source has semi-sync on. A leader that fences it also ends this session.
             with contextlib.suppress(Disconnected):
@@ -47,11 +56,14 @@ class DirectDrain:
             self._fence()
 
     def _fence(self) -> None:
-        with self._connect() as (_, server):
+        with self._connect() as (session, server):
             server.fence()
+            if read_semi_sync(session).is_enabled and server.watch_for_applications():
+                server.fence_for_shutdown()
 
     def undo(self, *, unfence: bool) -> None:
         """Remove the mark. A server without one stays as it is."""
         with self._connect() as (session, server):
             if read_drained(session):
+                resume_applier(server, lambda: None)
                 server.undo_drain(unfence=unfence)

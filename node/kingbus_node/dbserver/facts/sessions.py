@@ -37,6 +37,15 @@ class ServerSession:
         return len(self.statement.encode(errors="replace")) >= _SHOWN_BYTES
 
     @property
+    def client(self) -> str:
+        """The user and the host, without the port."""
+        return f"{self.user}@{self.host.rpartition(':')[0] or self.host}"
+
+    @property
+    def awaits_acknowledgement(self) -> bool:
+        return "semi-sync ACK" in self.state
+
+    @property
     def reads_binlog(self) -> bool:
         return self.command.startswith("Binlog Dump")
 

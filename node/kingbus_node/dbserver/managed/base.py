@@ -25,6 +25,7 @@ from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
+from kingbus_node.dbserver.managed.privileged_clients import watch_for_applications
 from kingbus_node.dbserver.managed.requirements import (
     FLUSH_AT_COMMIT,
     passes_fence,
@@ -200,12 +201,33 @@ class ManagedServer(ABC):
         self._kill_clients(deadline)
 
     def await_killed(self) -> None:
-        """Give the statements that `fence` has killed a moment to end. One that had begun to commit still does so."""
+        """Wait for the sessions that `fence` has killed, for as long as they keep ending. They can still log
+        transactions: a commit that had begun, and the DROP of their temporary tables.
+        """
+        remaining = self._killed_sessions()  # only these: MariaDB also lists each client that its fence refuses
 
-        def have_ended() -> bool:
-            return not any(one.command == "Killed" and one.statement for one in read_sessions(self._server))
+        def ended() -> set[int]:
+            return remaining - self._killed_sessions()
 
-        wait_until(have_ended, _KILLED_WAIT, _KILLED_POLL_INTERVAL)
+        while remaining and (gone := wait_until(ended, _KILLED_WAIT, _KILLED_POLL_INTERVAL)):
+            remaining -= gone
+
+    def _killed_sessions(self) -> set[int]:
+        return {session.id for session in read_sessions(self._server) if session.command == "Killed"}
+
+    def fence_for_shutdown(self, deadline: float | None = None) -> None:
+        """Fence a drained source also against privileged clients, until it restarts or its drain is undone."""
+        self.fence(deadline)
+
+    def _undo_fence_for_shutdown(self) -> list[str]:
+        return []
+
+    def has_clients(self) -> bool:
+        return bool(read_clients(self._server, self.cluster))
+
+    def watch_for_applications(self) -> set[str]:
+        """Return the applications that pass the fence: see `privileged_clients`. A dry run finds none."""
+        return self._server.after_changes(lambda: watch_for_applications(self._server, self.cluster), set[str]())
 
     def stop_writes(self, deadline: float | None = None) -> None:
         """Stop the event scheduler and set read_only. `fence` alone keeps neither events nor administrators out.
@@ -235,11 +257,15 @@ class ManagedServer(ABC):
 
     def set_drained(self, deadline: float | None = None, *, drained: bool) -> None:
         """Add or remove the mark of a drained server."""
-        self.execute(deadline, mark_sql(self.dialect, drained=drained))
+        undo = [] if drained else self._undo_fence_for_shutdown()
+        self.execute(deadline, *undo, mark_sql(self.dialect, drained=drained))
 
     def undo_drain(self, *, unfence: bool) -> None:
         """Remove the mark where no leader acts on it. One batch, so that an interruption leaves no stray fence."""
-        self.execute(None, mark_sql(self.dialect, drained=False), *([_set_globals(self._unfenced)] if unfence else []))
+        statements = [*self._undo_fence_for_shutdown(), mark_sql(self.dialect, drained=False)]
+        if unfence:
+            statements.append(_set_globals(self._unfenced))
+        self.execute(None, *statements)
 
     def make_writable(self, deadline: float | None = None, *, events: bool = False) -> None:
         """Unfence the server and make it writable. With `events`, also start the event scheduler.
@@ -318,6 +344,12 @@ class ManagedServer(ABC):
 
     def start_replication(self, deadline: float | None = None) -> None:
         self._control_replication(deadline, f"START {self.dialect.all_channels}")
+
+    def stop_applier(self, channel: str, deadline: float | None = None) -> None:
+        self._control_replication(deadline, self.dialect.stop_replica(channel, "SQL_THREAD"))
+
+    def start_applier(self, channel: str, deadline: float | None = None) -> None:
+        self._control_replication(deadline, self.dialect.start_replica(channel, "SQL_THREAD"))
 
     @abstractmethod
     def reset_replication(self, deadline: float | None = None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.identity import STRIDE, ServerIdentity
 from kingbus_node.dbserver.facts.sessions import (
@@ -51,6 +52,15 @@ def is_or_was_client(session: ServerSession, cluster: ClusterIdentity) -> bool:
         and session.user not in cluster.accounts | _SYSTEM_USERS
         and not session.reads_binlog
         and session.command != "Daemon"
+    )
+
+
+def later_clients_sql(cluster: ClusterIdentity, last_id: int) -> str:
+    """Return the query for the ids of the clients that have connected after the session `last_id`."""
+    users = ", ".join(map(quote, sorted(cluster.accounts | _SYSTEM_USERS)))
+    return (
+        f"SELECT ID FROM information_schema.PROCESSLIST WHERE ID > {last_id} AND USER NOT IN ({users}) "
+        "AND COMMAND NOT IN ('Daemon', 'Binlog Dump')"
     )
 
 

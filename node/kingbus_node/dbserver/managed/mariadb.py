@@ -15,21 +15,23 @@ from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.sessions import ServerSession, read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
 from kingbus_node.dbserver.managed.base import KILL_ROUNDS, ManagedServer
-from kingbus_node.dbserver.managed.cluster_sessions import is_or_was_client
+from kingbus_node.dbserver.managed.cluster_sessions import is_or_was_client, later_clients_sql
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
 
 _IGNORED_KILL_ERRORS: Final = "1094, 1095"
 """ER_NO_SUCH_THREAD, ER_KILL_DENIED_ERROR: the session has already ended, or has more privileges than ours."""
-_ACK_WAIT_STATE: Final = "semi-sync ACK"
-"""Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
 _STUCK_AFTER: Final = 0.1  # seconds; it counts against the fence's deadline
 _STUCK_POLL_INTERVAL: Final = 0.01
 
 
 def _waiters(sessions: Sequence[ServerSession]) -> set[int]:
-    return {session.id for session in sessions if _ACK_WAIT_STATE in session.state}
+    return {session.id for session in sessions if session.awaits_acknowledgement}
+
+
+def _kill_block(statements: str) -> str:
+    return f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_IGNORED_KILL_ERRORS} BEGIN END; {statements} END"
 
 
 class MariadbServer(ManagedServer):
@@ -55,7 +57,8 @@ class MariadbServer(ManagedServer):
             # A session is also listed as killed after KILL QUERY, which leaves it connected.
             clients = {one.id for one in sessions if is_or_was_client(one, self.cluster)} - killed
             if not (others := clients - stuck):
-                self._kill("KILL", clients, deadline)
+                if clients:
+                    self._kill_waiters(clients, max(one.id for one in sessions), deadline)
                 return
             self._kill("KILL" if stuck else "KILL SOFT", others, deadline)
             killed |= others
@@ -72,9 +75,25 @@ class MariadbServer(ManagedServer):
         # One batch: a thousand round trips would be slow.
         kills = " ".join(f"{verb} {number};" for number in sorted(ids))
         if kills:
-            self.execute(
-                deadline, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_IGNORED_KILL_ERRORS} BEGIN END; {kills} END"
-            )
+            self.execute(deadline, _kill_block(kills))
+
+    def _kill_waiters(self, ids: Collection[int], last_id: int, deadline: float | None) -> None:
+        """Kill the stuck waiters. A privileged client may have reconnected and queued a commit since the listing that
+        ended with `last_id`, so the server looks for such clients itself, in the same batch.
+        """
+        later = f"FOR later IN ({later_clients_sql(self.cluster, last_id)}) DO KILL later.ID; END FOR;"
+        waiters = " ".join(f"KILL {number};" for number in sorted(ids))
+        self.execute(deadline, _kill_block(later), _kill_block(waiters))
+
+    def fence_for_shutdown(self, deadline: float | None = None) -> None:
+        # A shutdown ends the wait for an acknowledgement, so no commit may begin. tx_read_only binds administrators
+        # too. It is of no use in other fences, because an applier that starts under it fails.
+        self._set(deadline, {"tx_read_only": "1"})
+        self.fence(deadline)
+
+    def _undo_fence_for_shutdown(self) -> list[str]:
+        is_set = read_variables(self._server, ["tx_read_only"]).get("tx_read_only") == "ON"
+        return ["SET GLOBAL tx_read_only = 0"] if is_set and self.is_drained() else []
 
     def set_read_only(self, deadline: float | None = None) -> None:
         super().set_read_only(deadline)

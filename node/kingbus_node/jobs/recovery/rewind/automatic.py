@@ -26,6 +26,7 @@ from kingbus_node.dbserver.dba.privileges import Job, privilege_refusal, rewind_
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, ServerError
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.managed.privileged_clients import FencePassed
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure
 from kingbus_node.healing.calls import RewindRequests, RewindTask
@@ -140,6 +141,9 @@ class RewindChild:
             comparison = SourceComparison(server, login, accept_differences=False)
             try:
                 RejoinRun(server, None, task.directory, self._leader.keep).rewind(comparison)
+            except FencePassed as error:  # each further attempt would leave more sessions with a waiting commit
+                advice = f"Then run {suggest('source rejoin', task.server, '--rewind')}"
+                return RejoinDecision(RejoinState.REFUSED, str(error), advice)
             except CannotUndoError as error:
                 session.value("SELECT 1")  # a server that is going down refuses all kinds of things
                 if is_passing(error):

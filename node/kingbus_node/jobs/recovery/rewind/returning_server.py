@@ -22,10 +22,12 @@ from kingbus_node.dbserver.facts.binlog_files import read_gtid_purged
 from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.facts.sessions import read_binlog_readers
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
+from kingbus_node.dbserver.managed.privileged_clients import FencePassed
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import replace_command
 from kingbus_node.failover.protection import is_this_cluster, source_identities
@@ -162,22 +164,48 @@ class ReturningServer:
     # Changes
 
     def settle(self) -> None:
-        """Fence a former source, as the leader would. Then let its waiting commits end, which no client sees."""
+        """Fence a former source, as the leader would. Then let its waiting commits end, which no client sees.
+        Raises FencePassed, and leaves semi-sync on, if applications keep using the server.
+        """
         status, managed = self.status, self.managed
-        is_closed = status.access.is_fenced and status.access.is_read_only
-        if not status.commits_waiting and (is_closed or status.upstream is not None or not self.check.was_source):
-            return
+        if not status.commits_waiting:
+            is_replica = status.upstream is not None and not (status.access.is_fenced and status.semi_sync.is_enabled)
+            if is_replica or not self.check.was_source:
+                return
+            is_closed = status.access.is_fenced and status.access.is_read_only
+            if is_closed and not self.session.after_changes(self._attracts_applications):
+                return
         self.session.observer.step(f"Fence {self.address}, and end its commits")
         managed.fence()
+        if applications := managed.watch_for_applications():
+            raise FencePassed(self.address, applications)
         if not self.session.wait_for_changes(lambda: not managed.has_active_clients(), _COMMIT_WAIT):
             raise OperationError(
                 f"{self.address} still has clients, which must not see their commits succeed. KILL them, or restart it",
                 Reason.IN_USE,
             )
-        if status.semi_sync.is_enabled:
+        if read_semi_sync(self.session).is_enabled:
             managed.disable_semi_sync()
         managed.set_read_only()  # waits for the commits
+        self.session.after_changes(managed.await_killed)
         self.session.perform(self.inspect, self._assume_settled)
+
+    def _attracts_applications(self) -> bool:
+        """Return whether applications would write to this fenced server during a rewind. To find out, allow what the
+        rewind allows, while semi-sync holds every commit. It stays that way if there are any.
+        """
+        semi_sync = self.status.semi_sync
+        managed = self.managed
+        if not semi_sync.is_installed or not (self.errant or semi_sync.is_enabled):
+            return False
+        if not semi_sync.is_enabled:
+            managed.enable_semi_sync()
+        self.session.run(*self.allow_own_writes(allow=True))
+        if managed.watch_for_applications() or read_semi_sync(self.session).waiting:
+            return True
+        self.session.run(*self.allow_own_writes(allow=False))
+        managed.disable_semi_sync()
+        return False
 
     def _assume_settled(self) -> None:
         status = self.status
@@ -203,6 +231,7 @@ class ReturningServer:
         try:
             if must_fence:
                 managed.fence()
+                session.after_changes(managed.await_killed)
             if status.semi_sync.is_enabled:  # or its applier would wait for an acknowledgement
                 managed.disable_semi_sync()
             if channel is not None:
