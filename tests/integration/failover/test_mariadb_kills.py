@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
+import pymysql
 import pytest
 from support.failover.hook import run_hook
 from support.failover.testbed import MARIADB
@@ -19,6 +20,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.addresses import Address
 
 WRITERS = 30
+ER_READ_ONLY_TRANSACTION = 1792
 THREAD_POOL = {"thread-handling": "pool-of-threads", "thread-pool-stall-limit": 10}
 
 
@@ -122,3 +124,57 @@ def test_waiter_stays_while_administrators_keep_logging_in_and_committing(source
     assert admin.has_active_clients()  # so a rewind leaves semi-sync on
     source.admin().fence()
     assert source.successes() == 0
+
+
+def test_administrator_who_reconnects_just_before_the_last_kill_sees_no_success(source):
+    source.commit(source.clients[:5])
+    batches = []
+
+    def reconnect_before_second_batch():
+        batches.append(1)
+        if len(batches) == 2:
+            source.commit([source.connect("root")])
+
+    source.admin(reconnect_before_second_batch).fence()
+    assert (len(source.commits), source.successes()) == (6, 0)
+
+
+def test_privileged_application_is_told_from_an_idle_administrator(source):
+    admin = source.admin()
+    admin.fence()
+    client = source.connect("root")
+    assert admin.watch_for_applications() == set()
+    client.select_db("shop")
+    assert admin.watch_for_applications() == {"root@127.0.0.1"}
+    client.select_db("mysql")
+    source.commit([client])
+    assert admin.watch_for_applications() == {"root@127.0.0.1"}
+
+
+@pytest.mark.parametrize("by", ["leader", "hook"])
+def test_drained_source_refuses_privileged_writes_until_the_drain_is_undone(source, by):
+    if by == "hook":
+        run_hook(source.server, wait=0)
+    else:
+        source.admin().set_drained(drained=True)
+        source.admin().fence_for_shutdown()
+    with pytest.raises(pymysql.MySQLError) as refusal:
+        source.server.sql("INSERT INTO shop.t VALUES (1)")
+    assert refusal.value.args[0] == ER_READ_ONLY_TRANSACTION
+    source.connect("root")
+    source.admin().fence()  # its own session is read-only too
+    source.admin().set_drained(drained=False)
+    assert source.server.value("SELECT @@tx_read_only") == 0
+
+
+def test_killed_sessions_have_dropped_their_temporary_tables_after_the_wait(source):
+    admin = source.admin()
+    admin.disable_semi_sync()
+    for _ in range(WRITERS):
+        client = source.connect("root")
+        client.query("SET binlog_format = MIXED")
+        client.query("CREATE TEMPORARY TABLE shop.cart (a INT)")
+    admin.fence()
+    admin.await_killed()
+    events = source.server.table("SHOW BINLOG EVENTS")
+    assert sum(event["Info"].startswith("DROP") and "cart" in event["Info"] for event in events) == WRITERS

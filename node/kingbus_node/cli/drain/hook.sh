@@ -94,6 +94,8 @@ if sql "SET GLOBAL $variable = IF(LEFT($own, 22) = $mark, $own, CONCAT($mark, $o
         waiting="SHOW GLOBAL VARIABLES WHERE Variable_name = 'read_only' AND Value <> 'OFF' AND NOT ($is_fenced);"
         [ "$seconds" -le 5 ] || seconds=5
         is_replica=yes
+    elif [ -n "$soft" ]; then  # privileged clients pass MariaDB's fence, and the shutdown would release their commits
+        fence="$fence, GLOBAL tx_read_only = 1"
     fi
     deadline=$(($(date +%s) + seconds))
     while [ -n "$(sql "$waiting" "$@")" ]; do
