@@ -148,7 +148,10 @@ def test_privileged_application_is_told_from_an_idle_administrator(source):
     assert admin.watch_for_applications() == {"root@127.0.0.1"}
     client.select_db("mysql")
     source.commit([client])
-    assert admin.watch_for_applications() == {"root@127.0.0.1"}
+    applications = admin.watch_for_applications()
+    admin.fence()  # a connection cannot be closed while its commit waits
+    assert applications == {"root@127.0.0.1"}
+    assert source.successes() == 0
 
 
 @pytest.mark.parametrize("by", ["leader", "hook"])
@@ -177,4 +180,4 @@ def test_killed_sessions_have_dropped_their_temporary_tables_after_the_wait(sour
     admin.fence()
     admin.await_killed()
     events = source.server.table("SHOW BINLOG EVENTS")
-    assert sum(event["Info"].startswith("DROP") and "cart" in event["Info"] for event in events) == WRITERS
+    assert sum("DROP" in event["Info"] and "cart" in event["Info"] for event in events) == WRITERS

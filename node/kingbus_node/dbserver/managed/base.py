@@ -26,6 +26,7 @@ from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
 from kingbus_node.dbserver.managed.privileged_clients import watch_for_applications
+from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
     FLUSH_AT_COMMIT,
     passes_fence,
@@ -80,6 +81,7 @@ class ManagedServer(ABC):
         self._reconnect = reconnect
         self._old_plugin = old_plugin
         self._origins = OriginReader()
+        self._repeats = RepeatReader()
 
     def close(self) -> None:
         self._server.close()
@@ -145,7 +147,7 @@ class ManagedServer(ABC):
 
     def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state: see `poll_server`."""
-        return poll_server(self._server, self.cluster, self._origins, is_routine=is_routine)
+        return poll_server(self._server, self.cluster, self._origins, self._repeats, is_routine=is_routine)
 
     def upstream(self) -> Upstream | None:
         return read_upstream(self._server)

@@ -173,7 +173,7 @@ class ReturningServer:
             if is_replica or not self.check.was_source:
                 return
             is_closed = status.access.is_fenced and status.access.is_read_only
-            if is_closed and not self.session.after_changes(self._attracts_applications):
+            if is_closed and not self._attracts_applications():
                 return
         self.session.observer.step(f"Fence {self.address}, and end its commits")
         managed.fence()
@@ -205,6 +205,7 @@ class ReturningServer:
             return True
         self.session.run(*self.allow_own_writes(allow=False))
         managed.disable_semi_sync()
+        self.status = replace(self.status, semi_sync=replace(semi_sync, is_enabled=False))
         return False
 
     def _assume_settled(self) -> None:
