@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from contextlib import closing
-from dataclasses import replace
 
 from kingbus_node.api.failover import RejoinState
 from kingbus_node.cluster.members import MemberStatus
@@ -16,13 +15,11 @@ from kingbus_node.failover.rejoin_decisions import RejoinDecision
 from kingbus_node.healing.healer import Healer
 from kingbus_node.healing.rewind_process import RewindProcess
 from kingbus_node.raft.errors import NotLeaderError
-from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.util.addresses import Address
 
 from .network import Session
 from .reader import Reader, Switcher
 from .scheduler import Process
-from .server import gtids_of
 
 
 class Node:
@@ -57,14 +54,6 @@ class Node:
 
     def _reaches(self, other):
         return other.is_running and self.world.network.is_open(self.name, other.name)
-
-    # As `Log`, whose one file has no GTID_LIST
-
-    def state_at(self, _index):
-        return replace(self.state, executed=gtids_of(self.world.dialect, []))
-
-    def read(self, _index):
-        return Entry(Kind.STATE)
 
     # As `Cluster`
 

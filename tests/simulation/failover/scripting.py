@@ -117,7 +117,8 @@ class Script(World):
 
     def write(self):
         """Begin a commit on the source, and return its client."""
-        client = self.scheduler.wait_until(self.source.log_in, 5)
+        self.wait(lambda: not (self.source.is_fenced or self.source.is_read_only))
+        client = self.source.log_in()
         assert self.source.write(client)
         return client
 

@@ -195,12 +195,15 @@ def test_old_source_is_read_only_and_has_no_clients_before_its_last_transactions
     assert states == [(True, True, False)]
 
 
+@pytest.mark.parametrize("has_lock", [False, True])
 @simulated()
-def test_switchover_waits_for_killed_sessions(world):
+def test_switchover_waits_for_killed_sessions(world, has_lock):
+    if has_lock:
+        fail_statements(world.db1, "read_only = 1", ER_LOCK_WAIT_TIMEOUT)
     counts = []
     with patch.object(MysqlServer, "await_killed") as await_killed:
         world.at(Stage.DRAIN, lambda: counts.append(await_killed.call_count))
-        world.run("source promote")
+        world.run("source drain db1:3306")
     assert counts[0] > 0
 
 
@@ -266,6 +269,13 @@ def test_client_that_passes_the_fence_is_killed_when_a_switchover_becomes_a_fail
     world.at(Stage.APPLY, lambda: clients.extend(world.db1.clients))
     world.run("source promote")
     assert not clients
+
+
+@simulated()
+def test_client_that_passes_the_fence_of_a_drained_source_is_killed_after_the_switchover(world):
+    world.at(Stage.WRITABLE, lambda: world.db1.clients.append(Client(999)))
+    world.run("source drain db1:3306")
+    assert not world.db1.clients
 
 
 @simulated()

@@ -41,9 +41,9 @@ def nothing(*_, **__):
     return None
 
 
-def promote_only_on_node1(controller, term, run=FailoverController._run_promotion):
+def promote_only_on_node1(controller, term, run=FailoverController._run_promotion, **arguments):
     if term.node.name == "node1":
-        run(controller, term)
+        run(controller, term, **arguments)
 
 
 def trust_last_poll(topology, term, endpoint, server, observe_again=Topology.observe_again):

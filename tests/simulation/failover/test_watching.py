@@ -6,8 +6,9 @@ from dataclasses import replace
 from unittest.mock import Mock, patch
 
 import pytest
+from unit.failover.observations import MARIADB
 
-from kingbus_node.failover import automatic, monitor
+from kingbus_node.failover import automatic, monitor, read_router
 from kingbus_node.failover.faults import Fault, Kind
 from kingbus_node.failover.outage import Found
 from kingbus_node.failover.repoint import repoint
@@ -89,6 +90,21 @@ def test_reload_waits_until_the_leader_acts_on_the_new_configuration(world):
     assert world.controller.topology._round_config is world.config
 
 
+@simulated()
+def test_server_of_the_other_flavor_is_polled(world):
+    world.db2.polled.update(dialect=MARIADB.dialect, gtids=MARIADB.gtids)
+    world.sleep()
+    assert "flavor" in world.refusal("source promote")
+
+
+@simulated()
+def test_unchanged_route_for_reads_does_not_wait_for_the_log(world):
+    world.sleep(3)
+    with spy(world.controller.topology, "record") as record:
+        read_router._update_route(world.controller.topology, world.leader.term)
+    assert not record.called
+
+
 # The source
 
 
@@ -109,6 +125,17 @@ def test_protection_ends_before_semi_sync_is_turned_on_again(world):
     world.db1.set_semi_sync(enabled=False)
     world.wait(lambda: world.db1.has_semi_sync)
     assert not any(protected)
+
+
+@simulated()
+def test_risk_in_the_last_poll_of_a_dead_source_reaches_the_log(world):
+    lapse = world.checks.begin_lapse(world.db1)
+    with patch.object(world.controller, "_tasks", return_value=()):
+        world.db1.set_semi_sync(enabled=False)
+        world.wait(lambda: lapse.seen_in)
+        world.crash(world.db1)
+        world.sleep()
+    world.wait(lambda: not world.metadata.protected)
 
 
 @simulated()
@@ -192,7 +219,7 @@ def test_failed_attempt_to_replace_a_working_source_is_not_repeated_at_once(worl
 @simulated()
 def test_replica_gets_a_moment_to_reconnect_and_is_then_repointed(world):
     lose_node_of_db2(world)
-    world.sleep(0.9)
+    world.sleep(0.45)
     assert world.db2.channel.node == "node2"
     world.wait(lambda: world.has_noted("now replicates from node1"), 3)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from unit.failover.observations import (
@@ -18,6 +19,7 @@ from unit.failover.observations import (
     UUID1,
     UUID2,
     WRITABLE,
+    gtids,
     observation,
     replica_status,
     source_status,
@@ -28,8 +30,10 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import STOPPED, Receiver
+from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import accept_doubt_advice, decide_source, requested_target
 from kingbus_node.failover.faults import Obstacle, failover_obstacle, probation_changes, probing_candidate, source_fault
+from kingbus_node.failover.missing_databases import MissingDatabases
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, reported_candidates, server_health, warnings
 from kingbus_node.failover.protection import Reason, why_stranger
@@ -91,6 +95,7 @@ CANDIDATE_FLAWS = {
     "does not replicate": candidate(count=9, upstream=None),
     "which is not this cluster": candidate(upstream=replace(UPSTREAM, uuid="theirs")),
     "is being repointed": candidate(Metadata.repointing.to([str(DB2)]), upstream=HALTED),
+    "at error 1114": candidate(upstream=replace(HALTED, applier_error=1114)),
     "still stopping": candidate(upstream=HALTED, stopping="it is still stopping"),
 }
 
@@ -111,6 +116,7 @@ CLUSTER_FLAWS = {
     "candidates add": observation({DB1: SOURCE}, metadata=PROTECTED),
     Reason.NOT_POLLED_YET: observation(),
     Reason.LAST_SEEN_PROTECTED: cluster(DOWN),
+    Reason.WAS_PROTECTED: cluster(LastPoll(source_status(9), log_gtids=gtids(10))),
     Reason.DISK_STUCK: cluster(reader=replace(READING, commits=CommitProgress(WaitsFor.DISK, 1000, 1000))),
     Reason.COMMITS_WAIT: cluster(reader=replace(READING, commits=CommitProgress(WaitsFor.ACKNOWLEDGEMENT, 1000, 0))),
 }
@@ -124,6 +130,10 @@ def test_flaw_ends_the_protection(reason):
 READ_FLAWS = {
     "until the cluster has a source": candidate(NO_SOURCE),
     "may have skipped transactions": candidate(SKIPPED),
+    "unknown lag": cluster(DOWN, reader=RECONNECTING),
+    "has not caught up": cluster(
+        DOWN, LastPoll(replica_status(9), lag=AppliedLag(0, 1)), reader=replace(READING, lag_seconds=0)
+    ),
     "cannot log in": candidate(upstream=replace(UPSTREAM, receiver=Receiver.REFUSED)),
 }
 
@@ -194,3 +204,17 @@ def test_candidate_that_its_promotion_has_stopped_gets_no_advice():
     promotion = Metadata.promotion.to(Promotion(1, str(DB2), str(DB1))) | Metadata.next_sources.to([str(DB2)])
     (reported,) = reported_candidates(candidate(promotion, upstream=HALTED))
     assert STOPPED not in reported.reasons
+
+
+def test_keeping_a_doubted_source_is_not_advised_while_a_candidate_is_ready():
+    assert "--accept-loss" not in decide_source(CLUSTER_FLAWS["may have lost rows"]).problem
+
+
+def test_server_that_is_no_replica_has_no_lag():
+    seen = cluster(candidate=LastPoll(replica_status(upstream=None), lag=AppliedLag(0, 0)))
+    assert server_health(seen)[1].applied_lag_seconds is None
+
+
+def test_no_database_is_missing_while_those_of_the_source_cannot_be_listed():
+    seen = cluster(source_status(databases=None), replica_status(databases=SimpleNamespace(names=frozenset())))
+    assert not MissingDatabases().find(seen)
