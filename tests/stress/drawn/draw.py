@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from random import Random
 from typing import NamedTuple
 
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.releases import RELEASES
 from stress.drawn.faults import FAULTS
 from stress.drawn.risks import RISKS, SOURCE_CRASHES
 from stress.drawn.settings import SETTINGS, available
@@ -49,13 +51,16 @@ def _risks(seed: int, fault: str) -> dict[str, str]:
     return risks
 
 
-def known_fault(drawn: Draw) -> str:
+def known_fault(drawn: Draw, release: str) -> str:
     """Return the documented limit of Kingbus for which a combination is left out, or ''."""
     if "accounts" in drawn.work and drawn.fault == "cut-off":
         return "an account change while all sessions of the cluster are reset"
     is_lossy = drawn.risks.get("source-durability", "").startswith("flush")
     if is_lossy and drawn.fault in SOURCE_CRASHES and _disqualifies_candidate(drawn):
         return "a crash of a source that is not durable, while a candidate cannot be promoted"
+    restarts = drawn.fault in (*SOURCE_CRASHES, "drained-and-restarted")
+    if restarts and drawn.risks.get("all-privileges") == "direct" and RELEASES[release].flavor is Flavor.MARIADB:
+        return "an account with all privileges that writes directly to a restarted MariaDB"
     return ""
 
 

@@ -61,7 +61,7 @@ class RandomRun:
                 drawn = drawn.without_risks()
             if not all(part in str(drawn) for part in self._only.split(",")):
                 continue
-            if reason := known_fault(drawn):
+            if reason := known_fault(drawn, self._release):
                 self.left_out[reason] += 1
             else:
                 yield drawn

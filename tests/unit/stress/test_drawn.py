@@ -13,17 +13,22 @@ from support.failover.administrator import advised_commands
 from support.failover.testbed import MARIADB
 
 
+def draws_that_run(seeds):
+    draws = (draw(seed, MARIADB) for seed in range(seeds))
+    return [drawn for drawn in draws if not known_fault(drawn, MARIADB)]
+
+
 def test_every_pair_of_draws_runs_except_known_faults():
     settings, product = available(MARIADB), itertools.product
     missing = {*product(settings, WORK), *product([*settings, *WORK], FAULTS)}
-    for drawn in itertools.filterfalse(known_fault, (draw(seed, MARIADB) for seed in range(2000))):
+    for drawn in draws_that_run(2000):
         missing -= {*itertools.combinations([*drawn.settings, *drawn.work, drawn.fault], 2)}
     assert missing == {("accounts", "cut-off")}
 
 
 def test_every_risk_runs_in_each_variant_and_with_each_fault():
     missing = {(name, other) for name, risk in RISKS.items() for other in (*risk.variants, *FAULTS)}
-    for drawn in itertools.filterfalse(known_fault, (draw(seed, MARIADB) for seed in range(1000))):
+    for drawn in draws_that_run(1000):
         missing -= {*drawn.risks.items(), *itertools.product(drawn.risks, [drawn.fault])}
     assert not missing
 
