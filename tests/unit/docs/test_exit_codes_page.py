@@ -10,7 +10,7 @@ _PAGE = (ROOT / "docs/reference/exit-codes.md").read_text()
 _LISTED = {
     (command, int(code))
     for code, cell in re.findall(r"^\| (\d+) \| (.*?) \|", _PAGE, re.M)
-    for command in re.findall(r"`([a-z][a-z ]*?)(?: --[a-z-]+)?`", cell)
+    for command in re.findall(r"`([a-z][a-z -]*?)(?: --[a-z-]+)?`", cell)
 }
 _HELP = dict(
     re.findall(r"^#+ `kingbus (.*?)`\n(.*?)(?=^#+ `|\Z)", (ROOT / "docs/reference/cli.md").read_text(), re.M | re.S)
