@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, ServerError
+from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, QueryError, Refused, ServerError
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.temporary_tables import (
@@ -197,7 +197,8 @@ class Drainer:
     def _fence(self, leader_term: LeaderTerm, endpoint: Address, status: PolledServer, drain: _Drain) -> None:
         is_routed = endpoint == self._topology.source() and self._topology.metadata.writable is not False
         is_passed = not drain.stops_privileged and _has_late_commits(self._topology.observe(), endpoint, status)
-        if is_routed or is_passed or drain.is_fencing or not status.access.is_fenced:
+        is_new_replica = status.upstream is not None and not drain.is_done  # it may have been fenced before
+        if is_routed or is_passed or is_new_replica or drain.is_fencing or not status.access.is_fenced:
             with self._topology.connect(endpoint) as server:
                 seen, status = self._topology.observe_again(leader_term, endpoint, server)
                 if not status.is_drained:
@@ -209,7 +210,7 @@ class Drainer:
                 with self._topology.changing(endpoint):
                     drain.is_fencing = True
                     if status.upstream is not None:  # first, because the hook takes the fence as leave to stop
-                        self._try_pausing(endpoint, server)
+                        self._prepare_replica(endpoint, server, status)
                     if _has_late_commits(seen, endpoint, status):
                         server.fence_for_shutdown(self._topology.deadline())
                         drain.stops_privileged = True
@@ -218,9 +219,15 @@ class Drainer:
         drain.is_fencing, drain.is_done = False, True
         drain.next_switchover = min(drain.next_switchover, runtime.monotonic() + _RETRY_AFTER)
 
-    def _try_pausing(self, endpoint: Address, server: ManagedServer) -> None:
-        if not pause_applier(server, self._topology.deadline, _HOOK_TEMPORARY_TABLES_WAIT):
-            logger.warning("%s is about to stop with replicated temporary tables, and may need a rebuild", endpoint)
+    def _prepare_replica(self, endpoint: Address, server: ManagedServer, status: PolledServer) -> None:
+        """Keep a drained replica from losing data when it stops or is killed. A refusal does not delay its fence."""
+        try:
+            if not pause_applier(server, self._topology.deadline, _HOOK_TEMPORARY_TABLES_WAIT):
+                logger.warning("%s is about to stop with replicated temporary tables, and may need a rebuild", endpoint)
+            if not status.commits_waiting:
+                server.make_durable(status, self._topology.deadline())
+        except (QueryError, Refused) as error:
+            logger.warning("cannot prepare %s for its shutdown: %s", endpoint, error)
 
     def rejoin_returned(self, leader_term: LeaderTerm) -> None:
         """Make a source that was drained and replaced a replica, once its mark is gone. A refusal is not retried."""

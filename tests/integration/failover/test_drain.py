@@ -30,14 +30,16 @@ from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.access import read_access
+from kingbus_node.dbserver.facts.channels import read_channels
 from kingbus_node.dbserver.facts.drain import DRAIN_MARK, read_drained
 from kingbus_node.dbserver.managed.base import ServerDrained
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity
 from kingbus_node.dbserver.managed.connect import managed_server
+from kingbus_node.dbserver.managed.temporary_tables import pause_applier, resume_applier
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.managed import APPLICATION, START_FENCED, accounts
-from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from kingbus_node.jobs.copies.marking import refuse_if_marked
@@ -287,3 +289,28 @@ def test_hook_gives_up_on_a_server_that_hangs(pool):
         os.kill(server.pid, signal.SIGCONT)
     assert done.returncode == 1
     assert "not fenced" in done.stderr
+
+
+def test_applier_is_paused_only_while_it_holds_no_temporary_table(pool):
+    source = pool.server(MARIADB, {"binlog-format": "MIXED"})
+    replica = pool.server(MARIADB, {"binlog-format": "MIXED"})
+    replicate(replica, Upstream(source.port))
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a INT)")
+    with closing(source.connect()) as client:
+        client.query("CREATE TEMPORARY TABLE shop.cart (a INT)")
+        wait_caught_up(source, replica)
+        with session(replica) as dba:
+            managed = managed_server(dba, ClusterIdentity(dba.id))
+            assert not pause_applier(managed, lambda: None, 0)
+            client.query("DROP TEMPORARY TABLE shop.cart")
+            assert pause_applier(managed, lambda: None, 30)
+            assert not read_channels(dba)[0].applying
+            resume_applier(managed, lambda: None)
+            assert read_channels(dba)[0].applying
+            assert pause_applier(managed, lambda: None, 0)
+        client.query("CREATE TEMPORARY TABLE shop.cart AS SELECT 1 AS a")
+        replica.stop()
+        replica.start()
+        client.query("INSERT INTO shop.t SELECT a FROM shop.cart")
+        wait_caught_up(source, replica)
+    assert differences(source, replica) == []

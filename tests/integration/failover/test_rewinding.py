@@ -5,12 +5,14 @@ from __future__ import annotations
 import hashlib
 import itertools
 import stat
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from unittest.mock import Mock
 
 import click
+import pymysql
 import pytest
 from support.commands import kingbus, run
 from support.failover.faults import promote_with_retry
@@ -100,6 +102,36 @@ def test_hung_source_is_rewound_without_a_restart_and_its_client_sees_no_success
         stage.heal()
         wait_until(lambda: "'door': 'closed'" in str(stage.view()), 60, "the leader to fence it")
         assert rejoin(stage, old, "--rewind").fields["action"] == "rewound"
+    assert not succeeded
+    assert_equal_replica(stage, old)
+
+
+@pytest.mark.long(but="mysql-8.4")
+def test_rewind_is_refused_while_a_privileged_application_writes_and_none_of_its_commits_succeeds(stage):
+    old, new = roles(stage)
+    stopped = threading.Event()
+    succeeded = []
+
+    def write():
+        while not stopped.wait(0.05):
+            with suppress(pymysql.MySQLError, OSError):
+                succeeded.append(old.sql(f"INSERT INTO {TABLE} (count) VALUES (0)"))
+
+    application = threading.Thread(target=write, daemon=True)
+    if old.flavor is Flavor.MYSQL:  # super_read_only hides the application until the rewind lifts it
+        crash(stage, old, CHANGE)
+        old.start()
+    else:
+        with waiting_commit(stage, old, CHANGE):
+            promote_with_retry(stage, new)
+            stage.heal()
+    application.start()
+    try:
+        assert "root@127.0.0.1" in rejoin(stage, old, "--rewind", code=1).text
+    finally:
+        stopped.set()
+    assert rejoin(stage, old, "--rewind").fields["action"] == "rewound"
+    application.join(60)
     assert not succeeded
     assert_equal_replica(stage, old)
 

@@ -301,6 +301,13 @@ class ManagedServer(ABC):
         """Make InnoDB flush its log at each commit: on MariaDB until the next restart, and on MySQL permanently."""
         self.execute(deadline, f"SET {'PERSIST' if self.dialect.has_set_persist else 'GLOBAL'} {FLUSH_AT_COMMIT} = 1")
 
+    def make_durable(self, status: PolledServer, deadline: float | None = None) -> None:
+        """Flush the redo log and the binlog at each commit, until the next restart."""
+        if status.has_lossy_flush:
+            self._set(deadline, {FLUSH_AT_COMMIT: "1"})
+        if not status.syncs_binlog:  # last, because MariaDB may refuse it without BINLOG ADMIN
+            self._set(deadline, {"sync_binlog": "1"})
+
     def rotate_binlog(self, deadline: float | None = None) -> None:
         """Begin a new binlog file."""
         self.execute(deadline, "FLUSH LOCAL BINARY LOGS")
