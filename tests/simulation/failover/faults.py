@@ -176,7 +176,7 @@ def crash_with_lossy_flush(world):
         return world.raft.state.metadata.lossy_boots.get(str(server.address)) == server.boot
 
     if world.scheduler.wait_until(is_known, 3) and server.is_up and server.has_lossy_flush:
-        if not server.is_drained:
+        if not server.is_drained:  # Kingbus trusts the restart after a drain, even if the drain has not finished
             server.lose_unflushed()
         crash_server(world, server)
 

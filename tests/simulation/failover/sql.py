@@ -171,6 +171,11 @@ def _flush_commits(server):
     server.has_lossy_flush = False
 
 
+@_handles(r"SET GLOBAL sync_binlog = 1")
+def _sync_binlog(server):
+    server.polled.pop("syncs_binlog", None)
+
+
 @_handles(r"SET GLOBAL tx_read_only = ")
 def _refuse_privileged_writes(_server):
     """Do nothing, because no client of the model passes read_only."""

@@ -54,6 +54,19 @@ def test_candidate_that_has_crashed_without_a_flush_is_not_promoted(world):
     assert "--accept-loss" in world.refusal("source promote db2:3306")
 
 
+@simulated()
+def test_drained_candidate_is_made_durable_and_can_be_promoted_after_a_crash(world):
+    world.db2.has_lossy_flush = True
+    world.db2.polled["syncs_binlog"] = False
+    world.sleep()
+    world.run("source drain db2:3306")
+    assert not world.db2.has_lossy_flush
+    assert not world.db2.polled
+    world.restart(world.db2)
+    world.sleep(3)
+    world.run("source promote")
+
+
 @simulated(BOTH, mode="automatic", rejoin="rewind")
 def test_source_that_has_crashed_without_a_flush_is_replaced_and_not_promoted_again(world):
     crash_without_flush(world, world.db1)
