@@ -178,6 +178,13 @@ def test_drain_fails_if_the_server_cannot_be_fenced(world):
     assert world.has_noted("cannot fence db2")
 
 
+@simulated("mariadb")
+def test_replica_whose_temporary_tables_stay_open_is_not_drained(world):
+    with patch.object(drain, "pause_applier", return_value=False):
+        assert "temporary tables" in world.refusal("source drain db2:3306")
+    assert not world.db2.is_drained
+
+
 @simulated()
 def test_drain_ends_with_the_leadership(world):
     world.scheduler.later(0.5, world.change_leader)
