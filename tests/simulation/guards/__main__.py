@@ -23,6 +23,13 @@ PACKAGE = "kingbus_node.failover"
 TESTS = ("unit/failover", "unit/healing/test_rejoin_decisions.py", "simulation/failover")
 SEED_TESTS = ROOT / "tests/simulation/failover/test_seeds.py"  # left out, because the seeds run one by one here
 RESULTS = ROOT / "build/guards.json"
+HARMLESS = {
+    "observation.py for_status: if not any((poll.outdated for poll in self.polls.values()))": "a fast path",
+    "history.py open_rejoins: if running is None and last is None": "a fast path",
+    "controller.py _run_promotion: if promotion is None": "narrows a type",
+    "promotion.py _has_recovered: if failed is None": "narrows a type",
+}
+"""The early returns that change no result. They are reported, but do not fail the run."""
 
 
 def _test_passes(item):
@@ -49,9 +56,10 @@ class _Run:
         trials = list(self._measure(session))
         gc.freeze()  # or each child would copy the whole heap
         guards = [guard for guard in self._switches.guards if re.search(self._options.only, guard.name)]
-        verdicts = Counter(self._judge(guard, trials) for guard in guards)
-        print(f"{len(guards)} guards. " + ", ".join(f"{verdict}: {verdicts[verdict]}" for verdict in Verdict))
-        session.testsfailed += sum(count for verdict, count in verdicts.items() if not verdict.is_noticed)
+        verdicts = {guard.name: self._judge(guard, trials) for guard in guards}
+        counts = Counter(verdicts.values())
+        print(f"{len(guards)} guards. " + ", ".join(f"{verdict}: {counts[verdict]}" for verdict in Verdict))
+        session.testsfailed += sum(not (verdict.is_noticed or name in HARMLESS) for name, verdict in verdicts.items())
         return True
 
     def _measure(self, session):
@@ -72,7 +80,7 @@ class _Run:
         self._results[guard.name] = verdict, trial
         RESULTS.write_text(json.dumps(self._results, indent=1))
         if not verdict.is_noticed:
-            print(f"{guard.name}  (line {guard.line}, {verdict})", flush=True)
+            print(f"{guard.name}  (line {guard.line}, {HARMLESS.get(guard.name, verdict)})", flush=True)
         return verdict
 
 
