@@ -53,7 +53,7 @@ def _risks(seed: int, fault: str) -> dict[str, str]:
 
 def known_fault(drawn: Draw, release: str) -> str:
     """Return the documented limit of Kingbus for which a combination is left out, or ''."""
-    if "accounts" in drawn.work and drawn.fault == "cut-off":
+    if "accounts" in drawn.work and drawn.fault in ("cut-off", "frozen"):  # a source is cut off before it is frozen
         return "an account change while all sessions of the cluster are reset"
     is_lossy = drawn.risks.get("source-durability", "").startswith("flush")
     if is_lossy and drawn.fault in SOURCE_CRASHES and _disqualifies_candidate(drawn):

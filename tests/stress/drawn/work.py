@@ -17,7 +17,7 @@ from random import Random
 
 import pymysql
 from pymysql.constants import ER
-from support.failover.administrator import Administrator
+from support.failover.administrator import Administrator, Verdict
 from support.failover.testbed import FailoverEnv
 from support.failover.workload import EXPECTED_ERRORS
 from support.servers.repeating import repeating
@@ -82,6 +82,13 @@ class Scene:
     def let_status_notice(self, *, is_healthy: bool = False) -> None:
         with suppress(Timeout):
             wait_until(lambda: self.dba.status().is_healthy is is_healthy, NOTICE, "status", interval=0.5)
+
+    def let_status_notice_after(self, before: Verdict) -> None:
+        """Let status notice a new problem. If it named another one `before`, its verdict does not show when it has."""
+        if before.is_healthy:
+            self.let_status_notice()
+        else:
+            self.let_status_settle()
 
     def let_status_settle(self) -> None:
         """Give status all of its time, after a change that may leave its verdict as it is."""
@@ -185,6 +192,7 @@ def dump_import(scene: Scene) -> Iterator[None]:
     name, header = f"imported{new_key()}", []
     if scene.source.flavor is Flavor.MYSQL and scene.rng.random() < 0.6:
         header = ["SET sql_log_bin = 0", f"SET GLOBAL gtid_purged = '+{uuid.UUID(bytes=scene.rng.randbytes(16))}:1-3'"]
+    before = scene.dba.status()
     scene.dba.note(f"import {name} {header}")
     scene.source.sql(
         *header,
@@ -196,7 +204,7 @@ def dump_import(scene: Scene) -> Iterator[None]:
     )
     scene.receipts.append(_row(f"{name}.customers", 3))
     if header:
-        scene.let_status_notice()
+        scene.let_status_notice_after(before)
     yield
 
 
@@ -249,9 +257,10 @@ def _changed_candidate(scene: Scene, change: tuple[str, ...], undo: tuple[str, .
             if not statement.startswith(("STOP", "START")) or candidate.sql("SHOW REPLICA STATUS"):
                 candidate.sql(statement)
 
+    before = scene.dba.status()
     apply(change)
     scene.attempt(f"INSERT INTO shop.orders VALUES ({key})", receipt=_row("shop.orders", key))
-    scene.let_status_notice()
+    scene.let_status_notice_after(before)
     if scene.rng.random() < 0.6:
         apply(undo)
         scene.let_status_notice(is_healthy=True)

@@ -23,7 +23,7 @@ def test_every_pair_of_draws_runs_except_known_faults():
     missing = {*product(settings, WORK), *product([*settings, *WORK], FAULTS)}
     for drawn in draws_that_run(2000):
         missing -= {*itertools.combinations([*drawn.settings, *drawn.work, drawn.fault], 2)}
-    assert missing == {("accounts", "cut-off")}
+    assert missing == {("accounts", "cut-off"), ("accounts", "frozen")}
 
 
 def test_every_risk_runs_in_each_variant_and_with_each_fault():
