@@ -204,6 +204,12 @@ class _ReplicaCheck:
         elif doubt and is_equal:
             command = suggest("replicas verify", server, "--clear-mark")
             self._notes.append(f"{server} still has the mark that it may lack rows. To remove that, run {command}.")
+        elif doubt and outcome is Outcome.INCOMPLETE:
+            rebuild = suggest("source rejoin", server, "--rebuild", "--from", cluster.source)
+            self._notes.append(
+                f"{server} cannot be promoted: it may lack rows, and only a complete comparison removes that mark. If "
+                f"you cannot remove the cause, rebuild it with {rebuild}."
+            )
         elif doubt:
             self._notes.append(f"{server} cannot be promoted: it {doubt.describe(server, cluster.source)}.")
 
