@@ -88,8 +88,14 @@ def upstream_of(channels: Sequence[ChannelStatus], options: Options, *, has_list
         options=options,
         name=first.name,
         has_filters=any(channel.filters for channel in channels),
-        applier_error=max((channel.applier_error.code for channel in channels if not channel.applying), default=0),
+        applier_error=max(_final_error(channel) for channel in channels),
     )
+
+
+def _final_error(channel: ChannelStatus) -> int:
+    """Return the error that ends a channel's applier, or 0. MySQL's runs on for a second after a worker's error."""
+    is_mysql = bool(channel.source.uuid)
+    return channel.applier_error.code if is_mysql or not channel.applying else 0
 
 
 def _receiver(channel: ChannelStatus, *, gives_up: bool) -> Receiver:
