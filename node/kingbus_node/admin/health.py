@@ -230,13 +230,18 @@ def _source_findings(status: Status) -> Iterator[Finding]:
             "Kingbus does not acknowledge in their place, because another system's failover may rely on them",
             f"Reconnect them. {HOW_TO_ACKNOWLEDGE_AGAIN}",
         )
-    elif not source.waits:
+    elif not source.waits and not _has_all_commits(status):
         how = "does not wait for semi-sync acknowledgements" if source.semi_sync else "no longer uses semi-sync"
         advice = "If that is intended, run `kingbus source set --no-semi-sync`" if status.failover == "off" else ""
         yield Finding(f"the source {how}", "recent commits may exist only there", advice)
     elif source.lag_seconds is not None and source.lag_seconds > _MAX_SOURCE_LAG:
         advice = "This is normal after an outage or a huge transaction. Otherwise, check the nodes' disks and network"
         yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source", advice=advice)
+
+
+def _has_all_commits(status: Status) -> bool:
+    """Return whether the source has failed while it was protected, and has admitted no client since."""
+    return status.protected is not None and Reason.WAS_PROTECTED in status.protected.reasons
 
 
 def _protection_findings(status: Status) -> Iterator[Finding]:

@@ -35,19 +35,29 @@ class Doubt(StrEnum):
     DIFFERS = "(a difference)"
     FAILED_TRANSACTION = "(a failed transaction)"  # the only doubt that can end without a comparison
     REPEATED_TRANSACTION = "(a repeated transaction)"
+    SKIPPED_TRANSACTION = "(a skipped transaction)"
+
+    @property
+    def reason(self) -> str:
+        """The doubt without its remedy, to follow the server's name."""
+        if self is Doubt.DIFFERS:
+            return "differs from the source"
+        if self is Doubt.IMPORT:
+            return "has missed an import that bypassed the source's binlog"
+        return f"may lack rows, because {_CAUSES[self]}"
 
     def describe(self, server: object, source: object) -> str:
         """Return the reason and its remedy, to follow the server's name."""
         verify = suggest("replicas verify", server, "--clear-mark")
         rebuild = suggest("source rejoin", server, "--rebuild", "--from", source)
         if self is Doubt.DIFFERS:
-            return f"differs from the source. Rebuild it with {rebuild}, or repair it and run {verify}"
+            return f"{self.reason}. Rebuild it with {rebuild}, or repair it and run {verify}"
         if self is Doubt.IMPORT:
             return (
-                f"has missed an import that bypassed the source's binlog. When the import has finished, run {rebuild}. "
+                f"{self.reason}. When the import has finished, run {rebuild}. "
                 f"If you have loaded the same dump on both servers, run {verify} instead"
             )
-        return f"may lack rows, because {_CAUSES[self]}. To compare it with the source, run {verify}"
+        return f"{self.reason}. To compare it with the source, run {verify}"
 
 
 _CAUSES: Final = {
@@ -58,6 +68,7 @@ _CAUSES: Final = {
     Doubt.CRASH: "it has restarted without a drain while innodb_flush_log_at_trx_commit or sync_binlog was not 1",
     Doubt.FAILED_TRANSACTION: "a replicated transaction has failed there, and is not known to have been applied since",
     Doubt.REPEATED_TRANSACTION: "it has applied a statement a second time after a crash",
+    Doubt.SKIPPED_TRANSACTION: "its replication was restarted in a way that may have skipped a transaction",
 }
 _DOUBTS: Final = {doubt.value: doubt for doubt in Doubt}
 

@@ -68,11 +68,20 @@ def decide_source(seen: Observation) -> SourceDecision:
 
 def describe_doubted_source(seen: Observation) -> str:
     """Return the problem of a source that may have lost rows, with its remedy."""
-    text = f"{seen.why_source_doubted()}. It stays fenced: run `kingbus source promote` to replace it without loss"
+    problem = f"{seen.why_source_doubted()}. It stays fenced"
+    promote = "run `kingbus source promote` to replace it without loss"
     if seen.promotable():
-        return text
+        return f"{problem}: {promote}"
     keep = suggest("source promote", seen.source, "--accept-loss")
-    return f"{text}, once a candidate is ready. If none can be repaired, keep the source with {keep}"
+    others = [at for at in seen.polls if at != seen.source and not seen.is_reads_only(at)]
+    if not all(seen.why_doubted(at, seen.poll(at).status) for at in others):
+        return f"{problem}: {promote}, once a candidate is ready. If none can be repaired, keep the source with {keep}"
+    problem += ", and no candidate is known to have all rows"
+    if (candidate := seen.best_of(_only_doubted(seen))) is None:
+        return f"{problem}. To keep the source with the rows that it has, run {keep}"
+    verify = suggest("replicas verify", candidate)
+    replace = suggest("source promote", candidate, "--accept-loss")
+    return f"{problem}. {verify} shows how the two differ. Keep the source with {keep}, or replace it with {replace}"
 
 
 def skipping_replicas(seen: Observation) -> list[str]:
@@ -154,6 +163,8 @@ def _only_doubted(seen: Observation) -> list[Address]:
 
 def accept_doubt_advice(seen: Observation) -> str:
     """Return the sentence to append if the source has failed, and --accept-loss would find a candidate. Else ''."""
+    if seen.why_source_doubted() and not seen.promotable():
+        return ". `kingbus source primary` says how to make writes return"
     has_failed = seen.poll(seen.source).is_overdue or seen.is_stalled or seen.why_not_source()
     if not has_failed or seen.promotable() or not _only_doubted(seen):
         return ""

@@ -60,7 +60,7 @@ class DoubtRecorder:
 
         def change(old: Metadata) -> Changes:
             changes = Metadata.lossy_boots.to(lossy_boots(seen, old))
-            changes |= Metadata.repeated_gtids.to(_repeated_gtids(seen))
+            changes |= _lasting_signs(seen)
             changes |= without_doubt(old, old.source.identity)
             for identity, doubt in signs.values():
                 changes |= with_doubt(old | changes, identity, doubt)
@@ -146,10 +146,15 @@ def without_lossy_boot(old: Metadata, server: Address) -> Changes:
     return Metadata.lossy_boots.to({name: boot for name, boot in old.lossy_boots.items() if name != str(server)})
 
 
-def _repeated_gtids(seen: Observation) -> dict[str, str]:
-    """Return the new value of `Metadata.repeated_gtids`, which keeps a binlog from renewing a doubt that is settled."""
+def _lasting_signs(seen: Observation) -> Changes:
+    """Return the change that remembers the signs that later polls still show, so that they renew no settled doubt."""
     repeated = dict(seen.metadata.repeated_gtids)
+    skips = dict(seen.metadata.quick_skips)
     for endpoint, poll in seen.polls.items():
-        if poll.status is not None and poll.status.repeated_gtid:
+        if poll.status is None:
+            continue
+        if poll.status.repeated_gtid:
             repeated[str(endpoint)] = poll.status.repeated_gtid
-    return repeated
+        if poll.status.quick_skip:
+            skips[str(endpoint)] = poll.status.quick_skip
+    return Metadata.repeated_gtids.to(repeated) | Metadata.quick_skips.to(skips)

@@ -65,6 +65,7 @@ class _Drain:
     next_switchover: float = 0.0  # infinite from a request until the server is fenced
     is_fencing: bool = False  # it may be fenced, and still have clients
     is_done: bool = False
+    has_tried_durability: bool = False
     stops_privileged: bool = False  # see `ManagedServer.fence_for_shutdown`
 
 
@@ -168,6 +169,9 @@ class Drainer:
                 continue
             drain = self._drains.setdefault(endpoint, _Drain(runtime.monotonic()))
             try:
+                if not drain.has_tried_durability:
+                    self._make_durable(endpoint, status)
+                    drain.has_tried_durability = True
                 if endpoint == seen.source:
                     must_wait = self._hand_over(leader_term, seen, status, drain)
                 else:
@@ -178,6 +182,21 @@ class Drainer:
                 problems.append(f"cannot fence {endpoint}, which is drained: {error}")
         if problems:
             raise CommandRejected("; ".join(problems))
+
+    def _make_durable(self, endpoint: Address, status: PolledServer) -> None:
+        """Let a drained server survive a crash, because its next restart raises no doubt: see `doubts.lossy_boots`."""
+        # A source that loses the end of its binlog is noticed by its GTIDs.
+        must_sync_binlog = not status.syncs_binlog and status.upstream is not None and not status.commits_waiting
+        if not status.has_lossy_flush and not must_sync_binlog:
+            return
+        with self._topology.connect(endpoint) as server:
+            try:
+                if status.has_lossy_flush:
+                    server.flush_commits(self._topology.deadline(), persist=False)
+                if must_sync_binlog:  # last, because MariaDB refuses it without BINLOG ADMIN
+                    server.sync_binlog(self._topology.deadline())
+            except (QueryError, Refused) as error:
+                logger.warning("cannot make %s durable for its shutdown: %s", endpoint, error)
 
     def _hand_over(self, leader_term: LeaderTerm, seen: Observation, status: PolledServer, drain: _Drain) -> bool:
         """Request a switchover from the drained source, if possible. Return whether fencing should wait for that."""
@@ -210,7 +229,7 @@ class Drainer:
                 with self._topology.changing(endpoint):
                     drain.is_fencing = True
                     if status.upstream is not None:  # first, because the hook takes the fence as leave to stop
-                        self._prepare_replica(endpoint, server, status)
+                        self._prepare_replica(endpoint, server)
                     if _has_late_commits(seen, endpoint, status):
                         server.fence_for_shutdown(self._topology.deadline())
                         drain.stops_privileged = True
@@ -219,13 +238,11 @@ class Drainer:
         drain.is_fencing, drain.is_done = False, True
         drain.next_switchover = min(drain.next_switchover, runtime.monotonic() + _RETRY_AFTER)
 
-    def _prepare_replica(self, endpoint: Address, server: ManagedServer, status: PolledServer) -> None:
-        """Keep a drained replica from losing data when it stops or is killed. A refusal does not delay its fence."""
+    def _prepare_replica(self, endpoint: Address, server: ManagedServer) -> None:
+        """Keep a drained replica from losing temporary tables when it stops. A refusal does not delay its fence."""
         try:
             if not pause_applier(server, self._topology.deadline, _HOOK_TEMPORARY_TABLES_WAIT):
                 logger.warning("%s is about to stop with replicated temporary tables, and may need a rebuild", endpoint)
-            if not status.commits_waiting:
-                server.make_durable(status, self._topology.deadline())
         except (QueryError, Refused) as error:
             logger.warning("cannot prepare %s for its shutdown: %s", endpoint, error)
 

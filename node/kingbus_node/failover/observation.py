@@ -194,6 +194,8 @@ class Observation:
             return Doubt.CRASH
         if status.repeated_gtid not in ("", self.metadata.repeated_gtids.get(str(endpoint))):
             return Doubt.REPEATED_TRANSACTION
+        if status.quick_skip not in ("", self.metadata.quick_skips.get(str(endpoint))):
+            return Doubt.SKIPPED_TRANSACTION
         if upstream is None:
             return None
         if upstream.has_filters:
@@ -227,7 +229,11 @@ class Observation:
         if status is None:
             return None
         doubt = find_doubt(self.metadata, status.identity.key) or self.sign_of_drift(endpoint, status)
-        return None if doubt is None else doubt.describe(endpoint, self.source)
+        if doubt is None:
+            return None
+        if self.why_source_doubted():  # each remedy relies on the source's rows
+            return doubt.reason
+        return doubt.describe(endpoint, self.source)
 
     def awaits_xa(self, endpoint: Address) -> bool:
         """Return whether a former source must stay fenced because of its prepared XA branches. MySQL lets a client

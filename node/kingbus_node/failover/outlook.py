@@ -16,7 +16,7 @@ from kingbus_node.api.failover import (
     ServerHealth,
 )
 from kingbus_node.api.source import WaitsFor
-from kingbus_node.dbserver.managed.requirements import UNSYNCED_BINLOG
+from kingbus_node.dbserver.managed.requirements import UNSYNCED_BINLOG, semi_sync_risks
 from kingbus_node.failover.decisions import describe_doubted_source
 from kingbus_node.failover.faults import Kind, Obstacle, candidates_can_probe, failover_obstacle, source_fault
 from kingbus_node.failover.log_lag import has_watched_source, log_lag
@@ -72,7 +72,7 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         *unprotected_reasons(seen.source, seen.polls, [*reported_candidates(seen)], seen.state),
     ]
     if seen.why_source_doubted():
-        reasons.insert(0, describe_doubted_source(seen))
+        reasons = [describe_doubted_source(seen), *_without_semi_sync_risks(seen, reasons)]
     if seen.is_managed and seen.metadata.promotion is None and (text := seen.why_not_opened()) and text not in errors:
         reasons.append(text)
     if len(stale := login_problems(seen)) == len(seen.promotable()):
@@ -86,6 +86,15 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
         reasons = [f"{seen.source} was unavailable, and applications are not routed to it yet"]
     reasons += [error for error in errors if error not in reasons]
     return Protection("unprotected" if reasons else "protected", reasons)
+
+
+def _without_semi_sync_risks(seen: Observation, reasons: Sequence[str]) -> list[str]:
+    """Leave out that a restart has turned semi-sync off, which does not matter while the source stays fenced."""
+    status = seen.poll(seen.source).current
+    if status is None or not status.access.is_fenced:
+        return list(reasons)
+    risks = {f"{seen.source} {risk}" for risk in semi_sync_risks(status.semi_sync)}
+    return [reason for reason in reasons if reason not in risks]
 
 
 def _reader_problems(seen: Observation) -> Iterator[str]:

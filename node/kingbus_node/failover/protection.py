@@ -6,12 +6,13 @@ without a timeout, and no other replica that acknowledges. And some candidate mu
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final
 
 from kingbus_node.api.failover import Candidate
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.facts.access import AccessMode
@@ -96,10 +97,23 @@ def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, serve
     # Do not advise a server with errant transactions to rejoin, which would be refused.
     if status.upstream is not None or (not errant and log_gtids is not None and unapplied_gtids(status, log_gtids)):
         yield from _replication_problems(endpoint, status, state, server_id)
+    if status.upstream is not None and poll.unused_domains.deleted:
+        yield _describe_deleted_domains(poll.unused_domains.deleted, state)
     if status.access.mode is AccessMode.READ_WRITE:
         yield WRITABLE
     if errant:
         yield describe_errant(endpoint, errant)
+
+
+def _describe_deleted_domains(domains: Collection[int], state: LogState) -> str:
+    """Return the problem of a MariaDB replica that was copied after the source had deleted these GTID domains."""
+    position = MariadbState.expect(state.executed).position()
+    gtids = ",".join(str(position[domain]) for domain in sorted(domains))
+    return (
+        f"lacks {gtids}, whose GTID domain the source has deleted, and a promotion would wait for that. If it was "
+        "copied after the deletion, run there: STOP ALL SLAVES; "
+        f"SET GLOBAL gtid_slave_pos = CONCAT(@@gtid_slave_pos, ',{gtids}'); START ALL SLAVES"
+    )
 
 
 def _why_silent(poll: LastPoll, stale: str) -> str:

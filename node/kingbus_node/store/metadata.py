@@ -342,6 +342,7 @@ class Metadata(Mapping[str, Json]):
     # The start time of each server whose rows and GTIDs a crash could put out of step: see `failover.doubts`.
     lossy_boots: Key[Mapping[str, int]] = Key("lossy_boots", {})
     repeated_gtids: Key[Mapping[str, str]] = Key("repeated_gtids", {})  # the last that left a doubt on each server
+    quick_skips: Key[Mapping[str, str]] = Key("quick_skips", {})  # likewise: see `PolledServer.quick_skip`
     comparisons: Key[Mapping[str, LastComparison]] = Key("comparisons", {})
     channels: Key[Mapping[str, StoredChannel]] = Key("upstreams", {})  # of each server that has been a replica
     last_account: Key[StoredAccount | None] = Key("upstream", None)  # of any candidate

@@ -112,7 +112,9 @@ def test_source_that_crashed_without_flushing_stays_fenced_until_it_is_kept_or_r
 
     rebuild = stage.rejoin_arguments(candidate, *stage.rebuild_options("dump"))
     crash()
-    assert "must not be copied" in Commands(stage.dba, random.Random(), kills=(0,)).run(rebuild, "", exit_codes=(1, 3))
+    commands = Commands(stage.dba, random.Random(), kills=(0,))
+    commands.run(rebuild, exit_codes=(1,))
+    assert "must not be copied" in commands.transcript
     assert "may lack rows" in str(stage.promote(source, accept_loss=True)["warnings"])
     assert stage.wait_source() is source
     stage.wait_protected()

@@ -89,9 +89,11 @@ def test_xa_and_import_survive_promotions(begin, mysql):
     wait_until(lambda: first.value("SELECT @@offline_mode") == 0, 60, "the fence to end")
 
     import_dump(second, 1)
-    follow_advice(stage, "has missed an import")
-    # The promotion has persisted a variable of InnoDB, so installing the clone plugin could have hung the source.
-    assert not second.sql("SHOW VARIABLES LIKE 'clone%'")
+    with supervised(first):
+        follow_advice(stage, "has missed an import")
+    # The promotion has persisted this variable, and the rebuild has set it aside to install the clone plugin.
+    assert second.sql("SHOW VARIABLES LIKE 'clone%'")
+    assert "innodb_flush_log_at_trx_commit" in str(second.sql("TABLE performance_schema.persisted_variables"))
     stage.wait_protected()
     assert stage.promote(first)["warnings"] == []
     stage.wait_protected()

@@ -18,6 +18,8 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, START_FENCED, accounts
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.addresses import Address
 
 
@@ -118,3 +120,38 @@ def test_poll_does_not_crash_mysql_while_a_dump_replaces_its_system_tables(pool,
         server.sql("SET GLOBAL read_only = ON, GLOBAL gtid_purged = '3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5'")
         assert admin.poll(is_routine=True).has_list is None
         assert admin.upstream() is None
+
+
+@pytest.mark.long(but=MYSQL)
+@pytest.mark.parametrize("release", [MYSQL, MYSQL_8_0, "mysql-9.7", MARIADB, "mariadb-11.8"])
+def test_poll_shows_a_skip_whose_error_no_poll_has_shown(pool, tmp_path, release):
+    source = pool.server(release)
+    replica = pool.server(release, {"performance-schema": "ON"})
+    source.sql(*accounts(source.binaries), "CREATE DATABASE d", "CREATE TABLE d.t (n INT PRIMARY KEY)")
+    replicate(replica, Upstream(source.port))
+    wait_caught_up(source, replica)
+
+    def fail_at(key):
+        replica.sql("SET sql_log_bin = 0", f"INSERT INTO d.t VALUES ({key})")
+        source.sql(f"INSERT INTO d.t VALUES ({key})")
+        wait_until(lambda: status(replica).sql_error, 60, "the error")
+        replica.sql("STOP REPLICA")
+
+    with managed(replica, tmp_path) as admin:
+        assert not admin.poll(is_routine=True).quick_skip
+        fail_at(1)
+        assert admin.poll(is_routine=True).has_applier_error
+        replica.sql("SET sql_log_bin = 0", "DELETE FROM d.t", "START REPLICA")
+        wait_caught_up(source, replica)
+        assert not admin.poll(is_routine=True).quick_skip
+
+        fail_at(2)
+        if source.flavor is Flavor.MARIADB:
+            replica.sql("SET GLOBAL sql_slave_skip_counter = 1")
+        else:
+            replica.sql(f"SET gtid_next = '{executed_gtids(source).replace(':1-', ':')}'", "BEGIN", "COMMIT")
+        replica.sql("START REPLICA")
+        wait_caught_up(source, replica)
+        assert admin.poll(is_routine=True).quick_skip
+    with managed(replica, tmp_path) as admin:  # as after an upgrade: the DBA may have repaired the server long ago
+        assert not admin.poll(is_routine=True).quick_skip

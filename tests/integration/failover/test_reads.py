@@ -12,7 +12,7 @@ from integration.failover.test_drain import drain, session, wait_for_writes
 from integration.failover.test_reload import reload, write
 from support.commands import kingbus
 from support.failover.hook import run_hook
-from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command
+from support.failover.testbed import MARIADB, MYSQL, CommandRefused, send_command, wait_unprotected_reason
 from support.servers.domains import try_delete_domain, write_in_domain
 from support.servers.repeating import repeating
 from support.tools import haproxy
@@ -135,6 +135,8 @@ def test_lag_is_not_zero_for_a_new_domain_or_a_silent_source(begin):
     wait_replica(takes_reads=False)
     replica.sql("START REPLICA")
     wait_replica(takes_reads=True, applied_lag_seconds=0)
+    wait_unprotected_reason(stage, "whose GTID domain the source has deleted")
+    replica.sql(*stage.view()["protected"]["reasons"][0].split("run there: ")[1].split("; "))
     stage.wait_protected()
 
     os.kill(source.pid, signal.SIGSTOP)

@@ -48,6 +48,7 @@ def test_accounts_that_pass_the_fence_are_named_with_revokes_that_work(pool, rel
     output = prepare()
     assert re.findall(r"Warning: on \S+ (.*) can pass", output) == ["'member'@'%', 'o''app'@'%'", "'own'@'%'"]
     assert output.count("REVOKE") == 3
+    assert ("rpl_semi_sync_master_wait_point = AFTER_SYNC" in output) is not is_mysql
     assert output.count("shutdown hook") == 1
     assert f"ROW is recommended on 127.0.0.1:{source.port}." in output
     follow(output)
@@ -58,4 +59,4 @@ def test_accounts_that_pass_the_fence_are_named_with_revokes_that_work(pool, rel
     assert "'plain'@'%'" in output
     assert output.count("REVOKE") == 1
     follow(output)
-    assert "REVOKE" not in prepare()
+    assert not re.search("REVOKE|rpl_semi_sync", prepare())

@@ -67,6 +67,14 @@ def test_drained_candidate_is_made_durable_and_can_be_promoted_after_a_crash(wor
     world.run("source promote")
 
 
+@simulated(BOTH)
+def test_drained_source_is_made_durable(world):
+    world.db1.has_lossy_flush = True
+    world.sleep()
+    world.run("source drain db1:3306")
+    assert not world.db1.has_lossy_flush
+
+
 @simulated(BOTH, mode="automatic", rejoin="rewind")
 def test_source_that_has_crashed_without_a_flush_is_replaced_and_not_promoted_again(world):
     crash_without_flush(world, world.db1)

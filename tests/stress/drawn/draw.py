@@ -59,8 +59,9 @@ def known_fault(drawn: Draw, release: str) -> str:
     if is_lossy and drawn.fault in SOURCE_CRASHES and _disqualifies_candidate(drawn):
         return "a crash of a source that is not durable, while a candidate cannot be promoted"
     restarts = drawn.fault in (*SOURCE_CRASHES, "drained-and-restarted")
-    if restarts and drawn.risks.get("all-privileges") == "direct" and RELEASES[release].flavor is Flavor.MARIADB:
-        return "an account with all privileges that writes directly to a restarted MariaDB"
+    is_open = RELEASES[release].flavor is Flavor.MARIADB and "starts-with-semi-sync" not in drawn.settings
+    if restarts and is_open and drawn.risks.get("all-privileges") == "direct":
+        return "an account with all privileges that writes directly to a MariaDB that restarts without semi-sync"
     return ""
 
 

@@ -10,6 +10,7 @@ from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.managed.status import MARIADB_START_WITH_SEMI_SYNC
 from kingbus_node.demo.servers.instance import Options
 from kingbus_node.demo.servers.releases import RELEASES
 
@@ -47,6 +48,7 @@ SETTINGS: Mapping[str, Setting] = {
     ),
     # MariaDB's default, with which temporary tables are in the binlog. MySQL leaves them out in this format too.
     "mixed-format": Setting(0.5, None, {"binlog-format": "MIXED"}),
+    "starts-with-semi-sync": Setting(0.5, None, {}),
     "short-timeouts": _on_both(0.3, {f"{name}-timeout": 5 for name in _TIMEOUTS}),
     "mixed-versions": _on_both(0.15, {}),
     "three-servers": _on_both(0.3, {}),
@@ -71,7 +73,7 @@ def start(pool: Pool, release: str, names: Collection[str]) -> FailoverEnv:
     def start_cluster(source, size, sections):  # a busy machine must not cause leader changes that were not drawn
         return start_from_directory(pool, directory, source, size, {**sections, "raft": {"election_timeout": "2s"}})
 
-    return FailoverEnv.start(
+    testbed = FailoverEnv.start(
         pool,
         release,
         directory,
@@ -85,3 +87,7 @@ def start(pool: Pool, release: str, names: Collection[str]) -> FailoverEnv:
         serve={"workers": 1},
         start_cluster=start_cluster,
     )
+    if "starts-with-semi-sync" in names:  # once the nodes run, as `source prepare` says
+        for server in testbed.servers:
+            server.options |= MARIADB_START_WITH_SEMI_SYNC
+    return testbed

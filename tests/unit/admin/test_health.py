@@ -363,3 +363,10 @@ def test_turning_semi_sync_off_is_not_advised_for_a_source_that_is_being_replace
     source = replace(REFUSED, state="connecting", cause=Cause.SESSIONS_BLOCKED)
     status = replace(HEALTHY, source=source, next_failover=failover and NextFailover(failover, "the outlook"))
     assert ("SET GLOBAL rpl_semi_sync_source_enabled = OFF" in assess(status).text) is is_advised
+
+
+def test_restarted_source_that_has_admitted_no_client_is_not_said_to_have_unacknowledged_commits():
+    restarted = replace(HEALTHY, source=replace(STATUS.source, semi_sync=False, waits=False))
+    fenced = replace(restarted, protected=Protection("unprotected", ["a reason", Reason.WAS_PROTECTED]))
+    assert "may exist only there" in str(assess(restarted).findings)
+    assert "may exist only there" not in str(assess(fenced).findings)

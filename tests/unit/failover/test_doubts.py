@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import replace
 from types import SimpleNamespace
@@ -33,10 +34,12 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filtered, with_doubt, with_filtered
 from kingbus_node.dbserver.dialect import Dialect
+from kingbus_node.dbserver.facts.channels import ChannelStatus, ThreadError
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.managed.requirements import unsafe_applier_settings
+from kingbus_node.dbserver.managed.upstream import upstream_of
 from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import SourceAction, decide_source, requested_target
 from kingbus_node.failover.doubts import DoubtRecorder, lossy_boots
@@ -45,6 +48,7 @@ from kingbus_node.failover.faults import automatic_target
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, server_health
 from kingbus_node.failover.replica_decisions import decide_replica
+from kingbus_node.failover.unused_domains import UnusedDomains
 from kingbus_node.store.metadata import KnownSource, Metadata, StoredSource
 from kingbus_node.util.errors import CommandRejected
 
@@ -87,6 +91,7 @@ def after_polls(*statuses, metadata=KNOWN, source=None, next_event=None, **setti
         ([replace(LOSSY, boot=5)], Doubt.CRASH),
         ([replica_status(syncs_binlog=False, boot=5)], Doubt.CRASH),
         ([replica_status(repeated_gtid="0-1-5")], Doubt.REPEATED_TRANSACTION),
+        ([replica_status(quick_skip=f"{UUID1}:5")], Doubt.SKIPPED_TRANSACTION),
         ([LOSSY], None),
         ([replace(LOSSY, boot=5), replace(LOSSY, boot=5, is_drained=True)], None),
         ([replica_status(boot=5)], None),
@@ -192,11 +197,18 @@ def test_only_listed_values_of_applier_settings_are_safe(name, safe, unsafe):
     assert unsafe_applier_settings(Variables({name: unsafe}))
 
 
-def test_comparison_settles_a_repeated_transaction_although_the_binlog_still_shows_it():
-    repeated = replica_status(repeated_gtid="0-1-5")
-    leader, recorder = after_polls(repeated, repeated)
+@pytest.mark.parametrize("status", [replica_status(repeated_gtid="0-1-5"), replica_status(quick_skip=f"{UUID1}:5")])
+def test_comparison_settles_a_doubt_whose_trace_later_polls_still_show(status):
+    leader, recorder = after_polls(status, status)
     recorder.record_comparison(leader.term, CANDIDATE, 0, equal=True, clears_mark=True)
-    assert after_polls(repeated, metadata=leader.metadata)[0].observe().promotable() == [DB2]
+    assert after_polls(status, metadata=leader.metadata)[0].observe().promotable() == [DB2]
+
+
+def test_candidate_that_lacks_a_deleted_domain_is_not_promotable():
+    status = replace(MARIADB, gtids=ServerGtids(MariadbState.parse("0-1-5")), upstream=UPSTREAM)
+    poll = LastPoll(status, unused_domains=UnusedDomains(deleted=frozenset({7})))
+    (candidate,) = observation({DB2: poll}, flavor=Flavor.MARIADB, log="0-1-5,7-1-1").candidates()
+    assert "CONCAT(@@gtid_slave_pos, ',7-1-1')" in " ".join(candidate.reasons)
 
 
 def after_source_restart(**before):
@@ -217,6 +229,35 @@ def test_source_that_crashed_without_flushing_stays_fenced_and_is_replaced():
     switched = replace(seen, source=DB2)
     assert switched.sign_of_drift(DB1, source_status()) is Doubt.CRASH
     assert lossy_boots(switched, seen.metadata) == {str(DB1): 5}  # until the log has the new source's identity
+
+
+def test_advice_offers_a_choice_if_source_and_candidate_may_both_lack_rows():
+    last, _ = after_polls(FILTERING, source=source_status(boot=5, has_lossy_flush=True))
+    restarted = source_status(access=FENCED, semi_sync=replace(source_status().semi_sync, is_enabled=False))
+    seen = after_polls(replica_status(), metadata=last.metadata, source=restarted)[0].observe()
+    text = " ".join(protection(seen, []).reasons)
+    assert re.findall("`kingbus ([^`]+)`", text) == [
+        f"replicas verify {DB2}",
+        f"source promote {DB1} --accept-loss",
+        f"source promote {DB2} --accept-loss",
+    ]
+    assert "semi-sync" not in text
+    with pytest.raises(CommandRejected, match="source primary"):
+        requested_target(seen, None)
+    assert requested_target(seen, DB2, accept_loss=True) == DB2
+
+
+def test_source_in_doubt_without_a_working_candidate_can_be_kept():
+    last, _ = after_polls(FILTERING, source=source_status(boot=5, has_lossy_flush=True))
+    seen = after_polls(replica_status(11), metadata=last.metadata, source=source_status(access=FENCED))[0].observe()
+    assert re.findall("`kingbus ([^`]+)`", decide_source(seen).problem) == [f"source promote {DB1} --accept-loss"]
+
+
+@pytest.mark.parametrize(("source_uuid", "counted"), [("mysql", 13146), ("", 0)])
+def test_error_of_an_applier_that_still_runs_is_final_only_on_mysql(source_uuid, counted):
+    source = ServerIdentity(1, source_uuid)
+    channel = ChannelStatus("", DB1, "repl", source, True, True, True, applier_error=ThreadError(13146))
+    assert upstream_of([channel], {}, has_list=False).applier_error == counted
 
 
 @pytest.mark.parametrize("before", [{}, {"has_lossy_flush": True, "is_drained": True}, {"syncs_binlog": False}])
@@ -264,6 +305,7 @@ def test_filtered_dump_replaces_a_doubt_and_no_comparison_clears_it():
 def test_stored_doubts_keep_their_names():
     stored = ["a replication filter", "ignored errors", "a replication error", "a crash"]
     stored += ["the same server_id", "an import", "a difference", "a failed transaction", "a repeated transaction"]
+    stored += ["a skipped transaction"]
     found = [find_doubt(Metadata({"filtered_replicas": [[UUID2, f"({name})"]]}), CANDIDATE) for name in stored]
     assert found == list(Doubt)
 

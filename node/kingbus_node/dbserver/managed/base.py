@@ -26,6 +26,7 @@ from kingbus_node.dbserver.managed import blockers
 from kingbus_node.dbserver.managed.cluster_sessions import ClusterIdentity, describe_running_stop, read_clients
 from kingbus_node.dbserver.managed.polling import poll_server, read_upstream
 from kingbus_node.dbserver.managed.privileged_clients import watch_for_applications
+from kingbus_node.dbserver.managed.quick_skips import SkipReader
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
     FLUSH_AT_COMMIT,
@@ -82,6 +83,7 @@ class ManagedServer(ABC):
         self._old_plugin = old_plugin
         self._origins = OriginReader()
         self._repeats = RepeatReader()
+        self._skips = SkipReader()
 
     def close(self) -> None:
         self._server.close()
@@ -147,7 +149,7 @@ class ManagedServer(ABC):
 
     def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state: see `poll_server`."""
-        return poll_server(self._server, self.cluster, self._origins, self._repeats, is_routine=is_routine)
+        return poll_server(self._server, self.cluster, self._origins, self._repeats, self._skips, is_routine=is_routine)
 
     def upstream(self) -> Upstream | None:
         return read_upstream(self._server)
@@ -297,16 +299,14 @@ class ManagedServer(ABC):
     def disable_semi_sync(self, deadline: float | None = None) -> None:
         self._set_semi_sync(deadline, {[*self.dialect.semi_sync_settings][-1]: "0"})
 
-    def flush_commits(self, deadline: float | None = None) -> None:
-        """Make InnoDB flush its log at each commit: on MariaDB until the next restart, and on MySQL permanently."""
-        self.execute(deadline, f"SET {'PERSIST' if self.dialect.has_set_persist else 'GLOBAL'} {FLUSH_AT_COMMIT} = 1")
+    def flush_commits(self, deadline: float | None = None, *, persist: bool = True) -> None:
+        """Make InnoDB flush its log at each commit until the next restart, or with `persist` on MySQL permanently."""
+        scope = "PERSIST" if persist and self.dialect.has_set_persist else "GLOBAL"
+        self.execute(deadline, f"SET {scope} {FLUSH_AT_COMMIT} = 1")
 
-    def make_durable(self, status: PolledServer, deadline: float | None = None) -> None:
-        """Flush the redo log and the binlog at each commit, until the next restart."""
-        if status.has_lossy_flush:
-            self._set(deadline, {FLUSH_AT_COMMIT: "1"})
-        if not status.syncs_binlog:  # last, because MariaDB may refuse it without BINLOG ADMIN
-            self._set(deadline, {"sync_binlog": "1"})
+    def sync_binlog(self, deadline: float | None = None) -> None:
+        """Sync the binlog at each commit, until the next restart."""
+        self._set(deadline, {"sync_binlog": "1"})
 
     def rotate_binlog(self, deadline: float | None = None) -> None:
         """Begin a new binlog file."""

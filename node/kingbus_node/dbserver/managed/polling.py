@@ -26,6 +26,7 @@ from kingbus_node.dbserver.managed.cluster_sessions import (
     describe_running_stop,
 )
 from kingbus_node.dbserver.managed.database_list import CREATIONS_STATUS, read_database_list
+from kingbus_node.dbserver.managed.quick_skips import START_COUNTERS, SkipReader
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
     FLUSH_AT_COMMIT,
@@ -63,7 +64,8 @@ def poll_server(
     server: Queries,
     cluster: ClusterIdentity,
     origin_reader: OriginReader,
-    repeat_reader: RepeatReader | None = None,
+    repeat_reader: RepeatReader,
+    skip_reader: SkipReader,
     *,
     is_routine: bool,
 ) -> PolledServer:
@@ -71,7 +73,7 @@ def poll_server(
     dialect = server.dialect
     refuse_member(read_group(server))  # it may have joined since the login
     variables = read_polled_variables(server)
-    status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS))
+    status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS, *START_COUNTERS))
     access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
     boot = read_boot(server)
@@ -109,7 +111,8 @@ def poll_server(
         ignores_errors=bool(unsafe_applier_settings(variables)),
         has_lossy_flush=variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH,
         syncs_binlog=variables.get("sync_binlog") == "1",
-        repeated_gtid=(repeat_reader or RepeatReader()).read(server, boot, gtids) if may_repeat else "",
+        repeated_gtid=repeat_reader.read(server, boot, gtids) if may_repeat else "",
+        quick_skip=skip_reader.read(server, status, boot, upstream, gtids) if upstream and is_routine else "",
         prepared_xa=_prepared_xa(server) if channels and access.is_fenced and not dialect.is_mariadb else None,
         blockers=blockers,
         other_readers=other_readers,

@@ -21,6 +21,10 @@ from kingbus_node.dbserver.markers import Mark
 
 MARIADB_START_FENCED: Final[Mapping[str, str]] = {"read_only": "ON", "init_connect": FENCE_INIT_CONNECT}
 """The options with which MariaDB starts fenced."""
+MARIADB_START_WITH_SEMI_SYNC: Final[Mapping[str, str]] = {
+    name: value.strip("'") for name, value in Dialect(Flavor.MARIADB, "").semi_sync_settings.items()
+}
+"""The options with which a restarted MariaDB holds the commits of accounts that pass its fence."""
 START_FENCED_ADVICE: Final[Mapping[Flavor, str]] = {
     Flavor.MYSQL: "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON",
     Flavor.MARIADB: (
@@ -71,6 +75,7 @@ class PolledServer:
     backup: str  # why a running backup keeps this replica from stopping replication; empty if none does
     stopping: str  # why a STOP REPLICA from Kingbus is waiting; empty if none is running
     databases: DatabaseList | None = None  # read before `gtids`; None if they cannot all be listed
+    quick_skip: str = ""  # see `SkipReader.read`. Only the routine polls have it
 
     @property
     def commits_waiting(self) -> bool:

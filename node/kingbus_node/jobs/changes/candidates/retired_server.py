@@ -66,7 +66,8 @@ def release_replica(session: DbaSession) -> None:
     observer, name = session.observer, session.address
     if not session.dialect.has_offline_mode:
         observer.note(
-            f"To admit readers after a restart, {name} needs init_connect in my.cnf without the SIGNAL. Keep read_only."
+            f"To admit readers after a restart, {name} needs init_connect in my.cnf without the SIGNAL. Keep "
+            "read_only. Remove rpl_semi_sync_master_enabled if it is there, because it would stop replication."
         )
     elif read_persisted(session).get("offline_mode") == "ON":
         observer.step(f"Let {name} start read-only instead of fenced")

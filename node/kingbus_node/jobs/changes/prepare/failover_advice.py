@@ -7,7 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.dbserver.facts.fence_privileges import Grantee, Holder, read_holders
-from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
+from kingbus_node.dbserver.managed.status import MARIADB_START_WITH_SEMI_SYNC
+from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan, option_file_lines
 from kingbus_node.jobs.changes.prepare.sessions import naming
 from kingbus_node.util.listing import list_some
 
@@ -49,6 +50,12 @@ def account_warnings(servers: Sequence[ServerPlan], own_users: Collection[str]) 
     for server in candidates:
         if own := [one for one in holders[server] if (one.grantee, one.privileges) not in covered]:
             yield from _warning(server, own, ())
+    if source.dialect.is_mariadb and any(holders.values()):
+        yield (
+            "If an application must keep those privileges, add these lines to my.cnf on each server once the nodes "
+            "run. Otherwise its commits can succeed on a former source that has restarted, and are then lost:"
+        )
+        yield from (f"    {line}" for line in option_file_lines(MARIADB_START_WITH_SEMI_SYNC))
 
 
 def _read_untrusted(server: ServerPlan, trusted: Collection[str]) -> list[Holder]:

@@ -197,6 +197,7 @@ class _ReplicaCheck:
                     ) from error
                 if not isinstance(error, RefusedError) or error.status != HTTPStatus.NOT_FOUND:  # it is no candidate
                     self._notes.append(f"The cluster has not recorded this result: {str(error).rstrip('.')}.")
+                    return  # the source may lack rows itself, and then no remedy below works
             else:
                 doubt = doubt if is_equal else Doubt.DIFFERS
         if doubt and clears:
