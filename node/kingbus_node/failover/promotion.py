@@ -10,6 +10,7 @@ from typing import Final
 
 from kingbus_node.api.failover import Step
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError, StillStopping
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
@@ -33,7 +34,7 @@ from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.suggestions import suggest
-from kingbus_node.util.waiting import polling
+from kingbus_node.util.waiting import polling, wait_until
 
 logger = logging.getLogger(__name__)
 
@@ -164,13 +165,33 @@ class PromotionRunner:
                 with progress.step(Stage.CATCH_UP, request.to):
                     self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
                 try:
-                    return self._stop_writes(leader_term, request, source, old, progress)
+                    is_complete = self._stop_writes(leader_term, request, source, old, progress)
                 except Disconnected as error:
                     logger.info("promotion: %s is unreachable: %s", source, error)
+                else:
+                    if is_complete and old.dialect.is_mariadb:
+                        self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
+                        self._use_up_borrowed_gtid(old, server)
+                    return is_complete
         seen = self._topology.observe()
         if not seen.is_protected and not request.accept_loss:
             raise CommandRejected(seen.describe_loss())
         return False
+
+    def _use_up_borrowed_gtid(self, old: ManagedServer, server: ManagedServer) -> None:
+        """Let the old source log one more transaction if the candidate `server` has taken its next GTID.
+
+        A session that ends drops its temporary tables in one statement. If only some of them are transactional, a
+        MariaDB replica logs two, and gives the second the source's next GTID. That looks errant until the source uses
+        it, and a fenced source never would.
+        """
+        state = self._topology.state
+        errant = compare(server.poll().gtids, state).errant()
+        if errant.writers() != {str(state.metadata.source.server_id)}:
+            return
+        old.log_harmless_statement(self._topology.deadline())
+        final = old.poll()
+        wait_until(lambda: not self._topology.observe().errant_gtids(final), _CATCH_UP_TIMEOUT, _POLL_INTERVAL)
 
     def _connect_old_source(self, request: Promotion, source: Address) -> ManagedServer | None:
         """Connect to the source, or return None if it has failed. One failed poll does not prove that, and a failover

@@ -36,6 +36,11 @@ UNFINISHED: Final = (
     "and your command was interrupted, run the command again"
 )
 
+END_TEMPORARY_TABLES: Final = (
+    "If that is a temporary table, which no copy includes, run SET GLOBAL binlog_format = 'ROW' on the source, and let "
+    "the applications reconnect"
+)
+
 _ER_GTID_STRICT_OUT_OF_ORDER: Final = 1950
 
 
@@ -239,8 +244,10 @@ def _describe_applier_error(endpoint: Address, status: PolledServer, upstream: U
         remedy = f"Undo its errant transactions with {suggest('source rejoin', endpoint, '--rewind')}"
     elif upstream.applier_error == _ER_GTID_STRICT_OUT_OF_ORDER:  # it crashed between DDL and storing its position
         remedy = f"To continue after its last transaction, run {suggest('source rejoin', endpoint)}"
+    elif upstream.may_lack_temporary_table:
+        remedy = f"It lacks a table of the source. {END_TEMPORARY_TABLES}. Then run {rebuild}"
     elif upstream.has_data_error:
-        remedy = f"It differs from the source, or has lost temporary tables in a restart: run {rebuild}"
+        remedy = f"It differs from the source: run {rebuild}"
     else:
         remedy = f"Remove the cause and run START REPLICA there, or else run {rebuild}"
     return f"has stopped replicating at error {upstream.applier_error}. {remedy}. The error is: {upstream.problem}"

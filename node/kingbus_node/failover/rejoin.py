@@ -22,7 +22,7 @@ from kingbus_node.failover.history import close_rejoin
 from kingbus_node.failover.logins import stale_login
 from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
+from kingbus_node.failover.protection import END_TEMPORARY_TABLES, describe_errant, source_identities, why_not_replica
 from kingbus_node.failover.repoint import await_connected, repoint
 from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import plaintext_password
@@ -188,7 +188,10 @@ def _verify_replicating(
         upstream = status.upstream
         if upstream is None or upstream.error or upstream.receiver is not Receiver.CONNECTED:
             why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"
-            raise CommandRejected(f"{endpoint} does not replicate: {why}. Correct that and try again")
+            remedy = "Correct that and try again"
+            if upstream is not None and upstream.may_lack_temporary_table:
+                remedy = f"{END_TEMPORARY_TABLES}. Then rebuild {endpoint}"
+            raise CommandRejected(f"{endpoint} does not replicate: {why}. {remedy}")
         if not topology.observe().is_this_cluster(upstream):
             raise CommandRejected(
                 f"{endpoint} replicates from {upstream.address}, which is not this cluster. Check the server's "

@@ -146,3 +146,16 @@ def test_rejoin_alone_does_not_clear_a_candidate_that_had_the_server_id_of_the_s
     wait_until(lambda: stage.try_rejoin(candidate), 60, "the rejoin")
     follow_advice(stage, "may lack rows, because it has run with the source's server_id")
     stage.wait_protected()
+
+
+def test_switchover_ends_sessions_with_temporary_tables_of_two_engines(begin):
+    stage = begin(MARIADB, nodes=1, options={"binlog-format": "MIXED"})
+    source, candidate = stage.servers
+    source.sql("CREATE DATABASE shop", f"GRANT CREATE TEMPORARY TABLES ON shop.* TO {APPLICATION}")
+    with closing(source.connect(user=APPLICATION)) as first, closing(source.connect(user=APPLICATION)) as second:
+        for session in (first, second):
+            session.query("CREATE TEMPORARY TABLE shop.cart (id INT) ENGINE = InnoDB")
+            session.query("CREATE TEMPORARY TABLE shop.totals (id INT) ENGINE = MEMORY")
+        assert stage.promote(candidate)["warnings"] == []
+    stage.wait_protected()
+    assert differences(source, candidate) == []

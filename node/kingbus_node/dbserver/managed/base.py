@@ -312,6 +312,10 @@ class ManagedServer(ABC):
         """Begin a new binlog file."""
         self.execute(deadline, "FLUSH LOCAL BINARY LOGS")
 
+    def log_harmless_statement(self, deadline: float | None = None) -> None:
+        """Write a transaction to the binlog that changes no data, even while the server is read-only."""
+        self.execute(deadline, "FLUSH ENGINE LOGS")
+
     def max_connections(self) -> int:
         return int(self._server.required_value("SELECT @@GLOBAL.max_connections"))
 

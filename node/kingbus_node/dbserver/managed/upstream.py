@@ -13,6 +13,7 @@ from kingbus_node.util.addresses import Address
 
 STOPPED: Final = "has stopped replicating: check SHOW REPLICA STATUS there, and run START REPLICA"
 
+_ER_NO_SUCH_TABLE: Final = 1146
 _SHORT_RETRIES: Final = 30
 """Seconds. A receiver that retries for less than this may give up before Kingbus has repointed it."""
 
@@ -55,6 +56,10 @@ class Upstream:
     @property
     def address(self) -> Address:
         return Address(self.host, self.port)
+
+    @property
+    def may_lack_temporary_table(self) -> bool:
+        return self.applier_error == _ER_NO_SUCH_TABLE
 
     @property
     def has_data_error(self) -> bool:
