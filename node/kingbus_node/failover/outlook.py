@@ -16,7 +16,7 @@ from kingbus_node.api.failover import (
     ServerHealth,
 )
 from kingbus_node.api.source import WaitsFor
-from kingbus_node.dbserver.managed.requirements import UNSYNCED_BINLOG, semi_sync_risks
+from kingbus_node.dbserver.managed.requirements import describe_unsynced_binlog, semi_sync_risks
 from kingbus_node.failover.decisions import describe_doubted_source
 from kingbus_node.failover.faults import Kind, Obstacle, candidates_can_probe, failover_obstacle, source_fault
 from kingbus_node.failover.log_lag import has_watched_source, log_lag
@@ -119,7 +119,7 @@ def warnings(seen: Observation) -> Iterator[str]:
             )
         may_be_source = seen.is_managed and not seen.is_reads_only(endpoint)
         if may_be_source and poll.current is not None and not poll.current.syncs_binlog:
-            yield f"{endpoint} {UNSYNCED_BINLOG}"
+            yield f"{endpoint} {describe_unsynced_binlog(poll.current.dialect)}"
         if seen.awaits_xa(endpoint):
             yield describe_awaited_xa(endpoint, seen.source)
     for endpoint in seen.promotable():

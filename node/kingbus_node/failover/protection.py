@@ -17,7 +17,7 @@ from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import describe_drained
-from kingbus_node.dbserver.managed.requirements import NOT_DURABLE
+from kingbus_node.dbserver.managed.requirements import describe_lossy_flush
 from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import replace_command
@@ -277,7 +277,7 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
     if status.is_drained:
         yield f"{source} {describe_drained(source)}"
     if status.has_lossy_flush:
-        yield f"{source} {NOT_DURABLE}"
+        yield f"{source} {describe_lossy_flush(status.dialect)}"
     for problem in filter(
         None, dict.fromkeys((*status.risks, *status.blockers, why_starts_unfenced(source, status, state)))
     ):

@@ -79,7 +79,7 @@ def test_source_with_a_bad_disk_is_replaced_and_its_waiting_commits_fail(begin, 
 
 
 @pytest.mark.parametrize(
-    ("release", "how"), [(MYSQL, "full"), (MARIADB, "hung"), long(MYSQL, "hung"), long(MARIADB, "full")]
+    ("release", "how"), [(MARIADB, "hung"), long(MYSQL, "full"), long(MYSQL, "hung"), long(MARIADB, "full")]
 )
 def test_bad_disk_is_reported_without_failover_or_semi_sync(pool, release, how):
     source = with_breakable_disk(pool.new_server(release, DURABLE))

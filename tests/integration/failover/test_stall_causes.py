@@ -68,7 +68,7 @@ def start_fulltext_commit(source):
         start(source.connect(), INSERT)
 
 
-@pytest.mark.parametrize("volume", ["data", "binlog", pytest.param("redo", marks=pytest.mark.long)])
+@pytest.mark.parametrize("volume", ["data", *(pytest.param(one, marks=pytest.mark.long) for one in ("binlog", "redo"))])
 @pytest.mark.parametrize("release", RELEASES)
 def test_one_hung_volume_is_reported_as_the_disk(watched, volume):
     source, node = watched

@@ -187,6 +187,11 @@ class Server:
         """Commit a transaction in spite of read_only."""
         self.committed.append(Transaction(self.identity, self._next_number(), is_stray=True))
 
+    def log_flush(self):
+        """Log a FLUSH statement in spite of read_only, without waiting for its acknowledgement."""
+        self.committed.append(Transaction(self.identity, self._next_number()))
+        self.written.notify_all()
+
     def skip_failed(self):
         """Give the server the GTID of the transaction at which its applier has stopped, without the rows."""
         self.applier_error = 0

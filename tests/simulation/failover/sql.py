@@ -232,6 +232,11 @@ def _rotate_binlog(server):
     """Do nothing, because the model has transactions and no files."""
 
 
+@_handles(r"FLUSH ENGINE LOGS")
+def _log_flush(server):
+    server.log_flush()
+
+
 @_handles(r"START ")
 def _start(server):
     server.start_replication()

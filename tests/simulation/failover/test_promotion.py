@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
 
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.filtered_replicas import replica_id, with_filtered
 from kingbus_node.dbserver.errors import QueryError, StillStopping
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer
+from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover import promotion
@@ -376,3 +379,24 @@ def test_dry_run_lists_the_statements_of_the_real_run(world):
     for server in world.servers:
         listed = (sql for step in steps if step.server == str(server.address) for sql in step.statements)
         assert kinds(listed) == kinds(server.statements)
+
+
+@simulated("mariadb")
+def test_switchover_uses_up_the_gtid_that_the_candidate_has_taken_for_a_split_statement(world):
+    real_gtids = world.db2.gtids
+
+    def end_session():
+        world.lags[world.db2] = 0.5
+        world.db1.log_flush()  # stands in for the DROP of its temporary tables
+        drop = world.db1.binlog[-1]
+
+        def gtids():
+            if world.db2.binlog[-1] is not drop:
+                return real_gtids()
+            return replace(real_gtids(), executed=MariadbState.parse(f"0-1-{drop.number + 1}"))
+
+        world.db2.gtids = gtids
+
+    with patch.object(MariadbServer, "await_killed", side_effect=lambda: world.source is world.db1 and end_session()):
+        world.run("source promote")
+    assert "FLUSH ENGINE LOGS" in world.db1.statements

@@ -26,6 +26,7 @@ RESULTS = ROOT / "build/guards.json"
 HARMLESS = {
     "observation.py for_status: if not any((poll.outdated for poll in self.polls.values()))": "a fast path",
     "history.py open_rejoins: if running is None and last is None": "a fast path",
+    "drain.py _make_durable: if not status.has_lossy_flush and (not must_sync_binlog)": "a fast path",
     "controller.py _run_promotion: if promotion is None": "narrows a type",
     "promotion.py _has_recovered: if failed is None": "narrows a type",
 }

@@ -242,9 +242,17 @@ def test_advice_offers_a_choice_if_source_and_candidate_may_both_lack_rows():
         f"source promote {DB2} --accept-loss",
     ]
     assert "semi-sync" not in text
+    reopened = seen.with_poll(DB1, LastPoll(source_status(semi_sync=restarted.semi_sync)))
+    assert "semi-sync" in " ".join(protection(reopened, []).reasons)
     with pytest.raises(CommandRejected, match="source primary"):
         requested_target(seen, None)
     assert requested_target(seen, DB2, accept_loss=True) == DB2
+
+
+def test_source_in_doubt_waits_for_a_candidate_that_is_only_down():
+    seen = after_source_restart(has_lossy_flush=True)[0].observe()
+    seen = seen.with_poll(DB2, LastPoll(replica_status(), error="refused"))
+    assert "without loss, once a candidate is ready" in decide_source(seen).problem
 
 
 def test_source_in_doubt_without_a_working_candidate_can_be_kept():

@@ -111,7 +111,7 @@ CLUSTER_FLAWS = {
     "there is no source": cluster(metadata=NO_SOURCE),
     "does not read from": cluster(metadata=READER_STOPPED),
     "is run by another system": cluster(GROUP_MEMBER),
-    "may lose rows in a crash": cluster(source_status(has_lossy_flush=True)),
+    "SET PERSIST innodb_flush_log_at_trx_commit = 1": cluster(source_status(has_lossy_flush=True)),
     "may have lost rows": cluster(metadata=Metadata.lossy_boots.to({str(DB1): 1})),
     "candidates add": observation({DB1: SOURCE}, metadata=PROTECTED),
     Reason.NOT_POLLED_YET: observation(),

@@ -20,11 +20,6 @@ MIN_SEMI_SYNC_TIMEOUT: Final = 7 * 86_400_000
 FLUSH_AT_COMMIT: Final = "innodb_flush_log_at_trx_commit"
 LOSSY_FLUSH: Final = ("0", "2")
 """With these values a crash loses transactions that the binlog keeps, which hides the loss."""
-NOT_DURABLE: Final = f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {FLUSH_AT_COMMIT} = 1, also in my.cnf"
-UNSYNCED_BINLOG: Final = (
-    "does not sync its binlog at each commit. After a crash it may need a comparison or a rebuild, and a hung disk can "
-    "go unnoticed: SET GLOBAL sync_binlog = 1, also in my.cnf"
-)
 OPTIONAL_GRANT: Final = "SELECT ON performance_schema.*"
 """Lets the admin account on MySQL name the session that holds a lock, and read all settings of a replica."""
 _SAFE_APPLIER_SETTINGS: Final = {
@@ -120,6 +115,22 @@ def unsafe_applier_settings(variables: Variables) -> list[str]:
         for name, safe in _SAFE_APPLIER_SETTINGS.items()
         if name in variables and not set(variables[name].split(",")).issubset(safe)
     ]
+
+
+def describe_lossy_flush(dialect: Dialect) -> str:
+    return f"may lose rows in a crash but keep their GTIDs: {_how_to_set(dialect, FLUSH_AT_COMMIT)}"
+
+
+def describe_unsynced_binlog(dialect: Dialect) -> str:
+    return (
+        "does not sync its binlog at each commit. After a crash it may need a comparison or a rebuild, and a hung disk "
+        f"can go unnoticed: {_how_to_set(dialect, 'sync_binlog')}"
+    )
+
+
+def _how_to_set(dialect: Dialect, name: str) -> str:
+    """Return the advice to set a variable to 1 permanently. On MySQL, a persisted value would override my.cnf."""
+    return f"SET PERSIST {name} = 1" if dialect.has_set_persist else f"SET GLOBAL {name} = 1, also in my.cnf"
 
 
 def describe_leftover_channel(dialect: Dialect, name: str, address: object) -> str:
