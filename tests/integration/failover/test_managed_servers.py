@@ -122,8 +122,10 @@ def test_poll_does_not_crash_mysql_while_a_dump_replaces_its_system_tables(pool,
         assert admin.upstream() is None
 
 
-@pytest.mark.long(but=MYSQL)
-@pytest.mark.parametrize("release", [MYSQL, MYSQL_8_0, "mysql-9.7", MARIADB, "mariadb-11.8"])
+@pytest.mark.parametrize(
+    "release",
+    [MYSQL, MARIADB, *(pytest.param(one, marks=pytest.mark.long) for one in (MYSQL_8_0, "mysql-9.7", "mariadb-11.8"))],
+)
 def test_poll_shows_a_skip_whose_error_no_poll_has_shown(pool, tmp_path, release):
     source = pool.server(release)
     replica = pool.server(release, {"performance-schema": "ON"})
@@ -145,13 +147,22 @@ def test_poll_shows_a_skip_whose_error_no_poll_has_shown(pool, tmp_path, release
         wait_caught_up(source, replica)
         assert not admin.poll(is_routine=True).quick_skip
 
-        fail_at(2)
-        if source.flavor is Flavor.MARIADB:
-            replica.sql("SET GLOBAL sql_slave_skip_counter = 1")
-        else:
-            replica.sql(f"SET gtid_next = '{executed_gtids(source).replace(':1-', ':')}'", "BEGIN", "COMMIT")
-        replica.sql("START REPLICA")
+        for key in (2, 3):
+            fail_at(key)
+            gtid = executed_gtids(source).replace(":1-", ":")
+            if source.flavor is Flavor.MARIADB:
+                replica.sql("SET GLOBAL sql_slave_skip_counter = 1")
+            else:
+                replica.sql(f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT")
+            if key == 3:  # a later transaction hides the gap from the GTIDs
+                source.sql("INSERT INTO d.t VALUES (4)")
+            replica.sql("START REPLICA")
+            wait_caught_up(source, replica)
+            assert admin.poll(is_routine=True).quick_skip == gtid
+
+        replica.sql("STOP REPLICA", "START REPLICA", "FLUSH LOCAL BINARY LOGS")
+        source.sql("INSERT INTO d.t VALUES (5)")
         wait_caught_up(source, replica)
-        assert admin.poll(is_routine=True).quick_skip
+        assert admin.poll(is_routine=True).quick_skip == gtid
     with managed(replica, tmp_path) as admin:  # as after an upgrade: the DBA may have repaired the server long ago
         assert not admin.poll(is_routine=True).quick_skip

@@ -188,9 +188,8 @@ class Server:
         self.committed.append(Transaction(self.identity, self._next_number(), is_stray=True))
 
     def log_flush(self):
-        """Log a FLUSH statement in spite of read_only, without waiting for its acknowledgement."""
+        """Log a FLUSH statement in spite of read_only, which the reader finds only at its next turn."""
         self.committed.append(Transaction(self.identity, self._next_number()))
-        self.written.notify_all()
 
     def skip_failed(self):
         """Give the server the GTID of the transaction at which its applier has stopped, without the rows."""

@@ -400,3 +400,6 @@ def test_switchover_uses_up_the_gtid_that_the_candidate_has_taken_for_a_split_st
     with patch.object(MariadbServer, "await_killed", side_effect=lambda: world.source is world.db1 and end_session()):
         world.run("source promote")
     assert "FLUSH ENGINE LOGS" in world.db1.statements
+    world.sleep()
+    world.run("source promote db1:3306")
+    assert "FLUSH ENGINE LOGS" not in world.db2.statements

@@ -61,7 +61,7 @@ STORED: list[tuple[str, str, Json]] = [
     ("channels", "upstreams", {B: ["n1", 3306, "repl", True, {"SSL_CA": "ca", "RETRY_COUNT": 0, "PERIOD": 0.5}]}),
     ("lossy_boots", "lossy_boots", {"db2:3306": 1000}),
     ("repeated_gtids", "repeated_gtids", {"db2:3306": "0-1-5"}),
-    ("quick_skips", "quick_skips", {"db2:3306": "sql_slave_skip_counter since 1000"}),
+    ("quick_skips", "quick_skips", {"db2:3306": "0-1-6"}),
     ("comparisons", "comparisons", {"db2:3306": ["server_id:2", 1000]}),
     ("last_account", "upstream", ["n1", 3306, "repl", True]),
     ("known_sources", "server_ids", {"1": ["uuid:a", A]}),

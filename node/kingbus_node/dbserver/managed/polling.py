@@ -26,7 +26,7 @@ from kingbus_node.dbserver.managed.cluster_sessions import (
     describe_running_stop,
 )
 from kingbus_node.dbserver.managed.database_list import CREATIONS_STATUS, read_database_list
-from kingbus_node.dbserver.managed.quick_skips import START_COUNTERS, SkipReader
+from kingbus_node.dbserver.managed.quick_skips import SKIP_STATUS, SkipReader
 from kingbus_node.dbserver.managed.repeated_transactions import RepeatReader
 from kingbus_node.dbserver.managed.requirements import (
     FLUSH_AT_COMMIT,
@@ -73,7 +73,7 @@ def poll_server(
     dialect = server.dialect
     refuse_member(read_group(server))  # it may have joined since the login
     variables = read_polled_variables(server)
-    status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS, *START_COUNTERS))
+    status = read_status(server, ("threads_connected", "uptime", CREATIONS_STATUS, *SEMI_SYNC_STATUS, *SKIP_STATUS))
     access, semi_sync = Access.of(dialect, variables), SemiSync.of(variables, status)
     other_readers = describe_other_readers(server, cluster)
     boot = read_boot(server)
@@ -91,7 +91,8 @@ def poll_server(
     # Read the GTIDs after the other state, so that they include every commit made before the semi-sync state was read.
     gtids = read_gtids(server)
     # With semi-sync on, a waiting commit could block the statements that list binlogs.
-    may_repeat = dialect.is_mariadb and upstream is not None and not semi_sync.is_enabled
+    replicating = None if semi_sync.is_enabled else upstream
+    may_repeat = dialect.is_mariadb and replicating is not None
     return PolledServer(
         dialect=dialect,
         identity=ServerIdentity.of(variables),
@@ -112,7 +113,7 @@ def poll_server(
         has_lossy_flush=variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH,
         syncs_binlog=variables.get("sync_binlog") == "1",
         repeated_gtid=repeat_reader.read(server, boot, gtids) if may_repeat else "",
-        quick_skip=skip_reader.read(server, status, boot, upstream, gtids) if upstream and is_routine else "",
+        quick_skip=skip_reader.read(server, status, replicating, gtids) if is_routine else "",
         prepared_xa=_prepared_xa(server) if channels and access.is_fenced and not dialect.is_mariadb else None,
         blockers=blockers,
         other_readers=other_readers,

@@ -1,29 +1,42 @@
 """Finds a transaction that was skipped between two polls, as by a script that restarts replication after each error.
 
 No poll shows that error. But the server counts each START REPLICA, and keeps a trace of what came before it. MySQL's
-error log names the failed transaction. MariaDB shows whether sql_slave_skip_counter was set since it started.
+error log names the failed transaction. MariaDB's binlog lacks the skipped one. Such a gap can have other causes, so it
+counts only if sql_slave_skip_counter was set since the server started.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.binlog_files import read_listed_events
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.variables import Variables, read_set_since_start
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.queries import Queries
 
-START_COUNTERS: Final = ("com_replica_start", "com_start_slave", "com_start_all_slaves")
-"""The status variables that count START REPLICA: MySQL's, and MariaDB's two."""
+_START_COUNTERS: Final = ("com_replica_start", "com_start_slave", "com_start_all_slaves")  # MySQL's, and MariaDB's two
+SKIP_STATUS: Final = (*_START_COUNTERS, "binlog_snapshot_file", "binlog_snapshot_position")
+"""The status variables that `SkipReader` needs."""
 
 _FAILED_GTID: Final = re.compile(r"failed executing transaction '([0-9a-f-]{36}(?::\w+)?:\d+)'")
 _LOGGED_FAILURES: Final = (
     "SELECT DATA FROM performance_schema.error_log WHERE PRIO = 'Error' AND SUBSYSTEM = 'Repl' "
     "AND DATA LIKE '%failed executing transaction%' ORDER BY LOGGED DESC LIMIT 100"
 )
+_POLLS_AFTER_START: Final = 3
+"""MariaDB skips the transaction only once it has connected and fetched it again."""
+_MAX_EVENTS: Final = 20_000  # listed in one poll
+
+
+class _BinlogEnd(NamedTuple):
+    file: str
+    offset: int
+    gtids: MariadbState  # read after the offset
 
 
 class SkipReader:
@@ -31,38 +44,77 @@ class SkipReader:
 
     def __init__(self) -> None:
         self._starts: list[str | None] | None = None
-        self._known: set[str] = set()  # traces that were read before, and failures that a poll has shown
         self._skipped = ""
+        self._known_failures: set[str] = set()  # MySQL: those that were judged before, or that a poll has shown
+        self._last_end: _BinlogEnd | None = None  # MariaDB
+        self._polls_to_check = 0  # MariaDB
 
-    def read(self, server: Queries, status: Variables, boot: int, upstream: Upstream, gtids: ServerGtids) -> str:
-        """Return a text that identifies the last possible skip, or ''. `status` has the `START_COUNTERS`, and was read
-        before `upstream` and `gtids`. Raises Disconnected.
+    def read(self, server: Queries, status: Variables, upstream: Upstream | None, gtids: ServerGtids) -> str:
+        """Return the GTID of the last transaction that may have been skipped, or ''. `status` was read before
+        `upstream` and `gtids`. Raises ServerError.
         """
-        starts = [status.get(name) for name in START_COUNTERS]
-        if starts == self._starts and not upstream.applier_error:
-            return self._skipped
-        traces = _read_traces(server, boot) - self._known
-        passed = {trace for trace in traces if _has_gone_past(gtids, trace)}
-        if self._starts is not None:
-            self._skipped = max(passed, default=self._skipped)
+        if upstream is None:  # a rewind or rebuild may be replacing its binlog
+            self._starts = None
+            self._last_end = None
+            return ""
+        starts = [status.get(name) for name in _START_COUNTERS]
+        has_started = starts != self._starts
+        found = ""
+        if server.dialect.is_mariadb:
+            found = self._find_gap(server, status, gtids, has_started=has_started)
+        elif has_started or upstream.applier_error:
+            found = self._find_passed_failure(server, upstream, gtids)
+        if found and self._starts is not None:
+            self._skipped = found
         self._starts = starts
-        self._known |= passed
-        if upstream.applier_error:  # `failover.failed_transactions` follows this error, at which all workers fail
-            self._known |= traces
         return self._skipped
 
+    def _find_passed_failure(self, server: Queries, upstream: Upstream, gtids: ServerGtids) -> str:
+        failures = _read_failures(server) - self._known_failures
+        passed = {gtid for gtid in failures if gtids.executed.covers(GtidSet.parse(gtid))}
+        self._known_failures |= passed
+        if upstream.applier_error:  # `failover.failed_transactions` follows this error, at which all workers fail
+            self._known_failures |= failures
+        return max(passed, default="")
 
-def _has_gone_past(gtids: ServerGtids, trace: str) -> bool:
-    """Return whether MySQL has the GTID of a failed transaction. MariaDB's trace is that of a skip in any case."""
-    return not isinstance(gtids.executed, GtidSet) or gtids.executed.covers(GtidSet.parse(trace))
+    def _find_gap(self, server: Queries, status: Variables, gtids: ServerGtids, *, has_started: bool) -> str:
+        if not status.get("binlog_snapshot_file"):  # it has no binlog
+            return ""
+        before = self._last_end
+        after = _BinlogEnd(status["binlog_snapshot_file"], int(status["binlog_snapshot_position"]), gtids.highest())
+        self._last_end = after
+        if before is None:
+            return ""
+        if has_started and "sql_slave_skip_counter" in read_set_since_start(server):
+            self._polls_to_check = _POLLS_AFTER_START
+        if not self._polls_to_check:
+            return ""
+        self._polls_to_check -= 1
+        return _first_unlogged(server, before, after)
 
 
-def _read_traces(server: Queries, boot: int) -> set[str]:
-    if server.dialect.is_mariadb:
-        was_set = "sql_slave_skip_counter" in read_set_since_start(server)
-        return {f"sql_slave_skip_counter since {boot}"} if was_set else set()
+def _read_failures(server: Queries) -> set[str]:
+    """Return the GTIDs of the last transactions that have failed on a MySQL replica."""
     try:
         rows = server.query(_LOGGED_FAILURES)
     except (QueryError, Refused):  # the account lacks the optional SELECT
         return set()
     return {gtid for (message,) in rows for gtid in _FAILED_GTID.findall(str(message))}
+
+
+def _first_unlogged(server: Queries, before: _BinlogEnd, after: _BinlogEnd) -> str:
+    """Return a GTID that a MariaDB replica has gone past between two polls without logging it, or ''."""
+    try:
+        events = read_listed_events(server, before.file, _MAX_EVENTS, before.offset)
+    except (QueryError, Refused):  # the file was purged or reset
+        return ""
+    logged = [MariadbGtid.parse(event.gtid) for event in events if event.gtid]
+    numbers = {(gtid.domain, gtid.sequence) for gtid in logged}
+    is_partial = len(events) == _MAX_EVENTS or any(event.type == "Rotate" for event in events)
+    reached = MariadbState.by_sequence(logged) if is_partial else after.gtids
+    for domain, last in reached.position().items():
+        previous = before.gtids.newest(domain) or last
+        for sequence in range(previous.sequence + 1, last.sequence + 1):
+            if (domain, sequence) not in numbers:
+                return str(last._replace(sequence=sequence))
+    return ""
