@@ -176,6 +176,7 @@ class Failover(_Section):
     ``max_read_lag``: seconds by which a replica that takes reads may be behind the log.
     ``read_from_source``: whether reads go to the source while no replica takes them.
     ``after``: seconds for which the source must be unreachable before automatic failover.
+    ``crashed_after``: the same for a source whose process has crashed; None means ``after``.
     ``stalled_after``: the same for a source that answers, but whose commits stand still, and for a silent MariaDB.
     ``rejoin``: whether the leader makes a former source a replica: never, if it has nothing to undo, or by a rewind.
     ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
@@ -187,6 +188,7 @@ class Failover(_Section):
     max_read_lag: Annotated[Duration, Field(ge=1)] = 10.0
     read_from_source: bool = True
     after: Annotated[Duration, Field(ge=1)] = 10.0
+    crashed_after: Annotated[Duration, Field(ge=0)] | None = None
     stalled_after: Annotated[Duration, Field(ge=5)] = 30.0
     rejoin: Annotated[RejoinMode, Keyword] = "manual"
     admin_user_file: FilePath | None = None
