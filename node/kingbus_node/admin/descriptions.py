@@ -226,6 +226,10 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
     "Protection": {
         "state": "Whether the source is protected; `off` if `source.failover` is off.",
         "reasons": "Why the source is not protected.",
+        "failover_seconds": (
+            "An estimate of the pause in writes if the source crashed now; null if no candidate can be promoted, or if "
+            "its speed is not known yet."
+        ),
     },
     "Purged": {
         "files": "The number of purged files; 0 with `keep_archived`.",

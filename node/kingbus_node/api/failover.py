@@ -16,10 +16,12 @@ class Protection:
 
     ``state``: ``off`` if ``source.failover`` is not configured, so that Kingbus does not poll the servers.
     ``reasons``: why the source is not protected.
+    ``failover_seconds``: for how long writes would stop if the source crashed now; null if that is unknown.
     """
 
     state: ProtectionState
     reasons: Sequence[str] = ()
+    failover_seconds: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
