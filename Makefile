@@ -260,8 +260,12 @@ bench-failover: venv servers ## how long a replica waits when the leader changes
 	PYTHONPATH=tests $(PY) -m bench.failover $(ARGS)
 
 .PHONY: bench-promotion
-bench-promotion: venv servers ## how long writes stop during a promotion (ARGS="--rounds 20")
+bench-promotion: venv servers ## how long writes stop in a switchover, and in a failover compared with Group Replication (ARGS="--help")
 	PYTHONPATH=tests $(PY) -m bench.promotion $(ARGS)
+
+.PHONY: bench-appliers
+bench-appliers: venv servers ## a replica's rate with more parallel workers, compared with the server's default (root only)
+	PYTHONPATH=tests $(PY) -m bench.appliers $(ARGS)
 
 .PHONY: bench-rewind
 bench-rewind: venv servers ## rejoin --rewind with 10 MB and 1 GB of tables, compared with --rebuild (ARGS="--flavor mariadb")

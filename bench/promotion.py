@@ -1,12 +1,17 @@
-"""Measure the write downtime of a switchover, and the cost of semi-sync commits through Kingbus.
+"""Measure how long writes stop in a switchover and in a failover, and the cost of semi-sync commits through Kingbus.
 
-A real source and replica and three nodes run under continuous writes, and the two servers are promoted in turn. Then
-the same clients alternate between a source that waits for the cluster and one that waits for a MySQL semi-sync replica.
+switchovers: A real source and replica and three nodes run under continuous writes, and the two servers are promoted in
+turn. Then the same clients alternate between a source that waits for the cluster and one that waits for a MySQL
+semi-sync replica.
+
+pauses: In an imitated cloud region, which needs root, the source is killed, and an application tries to commit through
+HAProxy every 20 ms. Each run checks that no acknowledged commit is lost. Group Replication gets the same treatment.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import statistics
 import sys
 import tempfile
@@ -15,6 +20,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
+
+from bench.pauses import table
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
@@ -27,6 +34,7 @@ from kingbus_node.demo.workload.ledger import Ledger
 _CLIENTS = (1, 8, 64)
 _SECONDS = 5.0
 _SEMI_SYNC = "plugin-load-add"
+_TABLES = ("switchovers", "pauses")
 
 
 def log(text: str) -> None:
@@ -91,18 +99,15 @@ def start_baseline(binaries: ServerBinaries, directory: Path, cleanup: ExitStack
     return source
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=50)
-    parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    args = parser.parse_args()
-    release = "mysql-9.7" if args.flavor is Flavor.MYSQL else "mariadb-10.11"
+def switchovers(flavor: Flavor, rounds: int) -> None:
+    """Print the steps of a switchover, and on MySQL the commit rates beside those of the baseline."""
+    release = "mysql-9.7" if flavor is Flavor.MYSQL else "mariadb-10.11"
     with tempfile.TemporaryDirectory(prefix="kingbus-bench-") as name, ExitStack() as cleanup:
         directory, binaries = Path(name), ensure(release)
         managed = FailoverTopology(binaries, directory, "manual", cleanup)
         Ledger.create(managed.servers[0])
-        promotions(managed, args.rounds)
-        if args.flavor is Flavor.MYSQL:
+        promotions(managed, rounds)
+        if flavor is Flavor.MYSQL:
             other = start_baseline(binaries, directory, cleanup)
             Ledger.create(other)
             for clients in _CLIENTS:
@@ -113,6 +118,22 @@ def main() -> int:
                 ours, theirs = commits(source.port, clients), commits(other.port, clients)
                 text = f"{ours:.0f} commits/s wait for the cluster, {theirs:.0f} for a MySQL semi-sync replica"
                 log(f"{clients:3} clients: {text}: {ours / theirs:.2f} x")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=50)
+    parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--tables", nargs="+", choices=_TABLES, default=_TABLES)
+    table.add_arguments(parser)
+    args = parser.parse_args()
+    if "switchovers" in args.tables:
+        switchovers(args.flavor, args.rounds)
+    if "pauses" in args.tables:
+        if os.geteuid() == 0:
+            table.print_pauses(args)
+        else:
+            log("The table of pauses is left out, because its imitated region needs root.")
     return 0
 
 
