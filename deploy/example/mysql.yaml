@@ -17,6 +17,8 @@ data:
     GRANT SELECT ON performance_schema.* TO kingbus_admin;
     INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so';
     SET PERSIST server_id = 1000 + CRC32(@@server_uuid) % 500000;
+    -- A replica with the default of 4 falls behind a busy source, and a failover has to wait for it.
+    SET PERSIST replica_parallel_workers = 32;
     -- These statements, and the image's time zone tables, would otherwise be errant transactions.
     RESET BINARY LOGS AND GTIDS;
     SET PERSIST super_read_only = ON;

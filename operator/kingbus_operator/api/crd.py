@@ -36,6 +36,7 @@ _COLUMNS = (
     ("Image", "string", ".status.currentImage", "The image that the pods run", 1),
     ("Backup", "date", ".status.lastBackup.time", "Age of the newest backup in the archive", 1),
     ("Phase", "string", ".status.phase", "The cluster's phase", 1),
+    ("Failover", "number", ".status.source.failoverSeconds", "Seconds that a failover would take now", 1),
 )
 _SCHEMA_KEYWORDS = (
     "type",

@@ -35,6 +35,11 @@ class SourceStatus(Model):
     state: str | None = Field(default=None, description="Connected, Connecting, Stopped or Refused.")
     semi_sync: bool | None = Field(default=None, description="Whether transactions are acknowledged to the source.")
     lag_seconds: float | None = Field(default=None, description="Replication lag behind the source, in seconds.")
+    failover_seconds: float | None = Field(
+        default=None,
+        description="For how long writes would stop if the source crashed now, in seconds. It is an estimate, and "
+        "small changes are not shown.",
+    )
 
 
 class GtidStatus(Model):

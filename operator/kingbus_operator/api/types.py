@@ -21,6 +21,7 @@ Json = dict[str, object]
 
 SIZE_PATTERN = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$"
 DURATION_PATTERN = r"^([0-9]+(s|m|h|d|w))+$"
+SHORT_DURATION_PATTERN = r"^([0-9]+(ms|s|m|h|d|w))+$"
 NAME_PATTERN = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$"
 """A valid Kubernetes object name."""
 DNS_NAME_PATTERN = r"^(\*\.)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$"
@@ -62,6 +63,7 @@ GTID_PATTERN = (
 
 Size = Annotated[str, Field(pattern=SIZE_PATTERN, max_length=24)]
 Duration = Annotated[str, Field(pattern=DURATION_PATTERN, max_length=24)]
+ShortDuration = Annotated[str, Field(pattern=SHORT_DURATION_PATTERN, max_length=24)]
 Name = Annotated[str, Field(min_length=1, max_length=253, pattern=NAME_PATTERN)]
 SecretKey = Annotated[str, Field(min_length=1, max_length=253, pattern=r"^[-._a-zA-Z0-9]+$")]
 PublicKey = Annotated[str, Field(max_length=4096, pattern=PUBLIC_KEY_PATTERN)]
@@ -404,6 +406,11 @@ class Failover(Model):
     )
     after: Duration = Field(
         default="10s", description="How long the source must be unreachable before automatic failover starts."
+    )
+    crashed_after: ShortDuration | None = Field(
+        default=None,
+        description="How long to wait instead if the source's process has crashed, such as 1s or 500ms. Default: the "
+        "value of after. Images of earlier releases do not accept it.",
     )
     stalled_after: Duration | None = Field(
         default=None,

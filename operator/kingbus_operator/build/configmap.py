@@ -207,6 +207,7 @@ def _source(inputs: Inputs) -> Json:
             "after": source.failover.after,
         }
         optional: Json = {  # older nodes reject these keys
+            "crashed_after": source.failover.crashed_after,
             "stalled_after": source.failover.stalled_after,
             "read_replicas": [address(endpoint) for endpoint in source.failover.read_replicas or ()] or None,
             "max_read_lag": source.failover.max_read_lag,

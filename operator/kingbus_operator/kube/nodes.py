@@ -218,6 +218,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         position=_text(dig(status, "gtid", "position")),
         replicas=len(dig_list(status, "replicas")),
         protected=_parse_protection(status.get("protected")),
+        failover_seconds=_seconds(dig(status, "protected", "failover_seconds")),
         archive=_archive(status.get("archive")),
         health=(state, FOR_PLUGIN.message(text)) if state and text else None,
         version=_text(status.get("version")),
@@ -303,6 +304,11 @@ def _archive(status: object) -> ArchiveView | None:
         foreign=_text(", ".join(map(str, _last(status.get("foreign"))))),
         choices=FOR_PLUGIN.message(_text(status.get("choices")) or ""),
     )
+
+
+def _seconds(value: object) -> float | None:
+    """Return a duration, unless it is one that the API server would reject, such as NaN."""
+    return float(value) if isinstance(value, int | float) and 0 <= value < _MAX_TIMESTAMP else None
 
 
 def _moment(seconds: object) -> datetime | None:

@@ -115,6 +115,7 @@ class NodeView:
     replicas: int = 0
     protected: tuple[str, str] | None = None
     """The source's protection state (off, protected or unprotected) and the reason; None if not reported."""
+    failover_seconds: float | None = None  # how long a failover would take now; None if unknown or not reported
     archive: ArchiveView | None = None  # None if not reported
     health: tuple[str, str] | None = None
     """The cluster's health (healthy, degraded or down) and its summary; None if not reported."""

@@ -16,6 +16,7 @@ Conditions follow the API conventions ("Typical status properties"): ``lastTrans
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -38,6 +39,9 @@ _NO_LEADER_TIMEOUT = timedelta(seconds=60)
 """How long a cluster may have no leader before unreachable pods are reported."""
 _MAX_ARCHIVE_LAG: Final = timedelta(minutes=10)
 """Allowed archive lag on top of the upload interval. It matches the alert KingbusArchiveBehind."""
+_ESTIMATE_JITTER_SHARE: Final = 0.25
+_ESTIMATE_JITTER_SECONDS: Final = 0.5
+"""The estimate of a failover's duration is replaced only if it has changed by more than both of these."""
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 
 
@@ -76,6 +80,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
                 "state": source.state.capitalize(),
                 "semiSync": source.semi_sync,
                 "lagSeconds": None if source.lag_seconds is None else round(source.lag_seconds, 1),
+                "failoverSeconds": _failover_seconds(view.node.failover_seconds, current),
             }
         )
         sets = {"executed": _truncate(view.node.executed), "purged": _truncate(view.node.purged)}
@@ -245,6 +250,18 @@ def _routable_condition(desired: Desired, observed: Observed) -> Iterator[_Condi
         text = f"the servers' Services work with failover: {checked}"
         unchecked = "no server is named through a Service that the operator can read"
         yield _Condition("SourceRoutable", True, "Routable", text if checked else unchecked)
+
+
+def _failover_seconds(estimate: float | None, current: Json) -> float | None:
+    """Return how long a failover would take. The stored value stays while it is close, because every poll differs."""
+    if estimate is None:
+        return None
+    stored = dig(current, "source", "failoverSeconds")
+    if isinstance(stored, int | float) and math.isclose(
+        stored, estimate, rel_tol=_ESTIMATE_JITTER_SHARE, abs_tol=_ESTIMATE_JITTER_SECONDS
+    ):
+        return stored
+    return round(estimate, 1)
 
 
 def _last_backup(view: Quorum | None, current: Json) -> object:

@@ -44,6 +44,7 @@ def changed(after, before=None, *, reloads=True):
         (ADDED, True, 0),
         (ADDED, False, 3),
         (source(mode="Automatic", after="5s", stalledAfter="1m", rejoin="Rewind"), True, 0),
+        (source(crashedAfter="1s"), True, 0),
         (source(candidates=[], revision=1), True, 0),
         (source(revision=1), False, 0),
         (source(adminSecretRef={"name": "admin"}), True, 3),
@@ -106,14 +107,17 @@ def test_default_rejoin_is_absent_from_the_file_and_the_digests():
     assert node_config(clean)["source"]["failover"]["rejoin"] == "clean"
 
 
-def test_stalled_after_is_in_the_file_only_if_set():
+@pytest.mark.parametrize(
+    ("field", "key", "value"), [("stalledAfter", "stalled_after", "1m"), ("crashedAfter", "crashed_after", "500ms")]
+)
+def test_optional_wait_is_in_the_file_only_if_set(field, key, value):
     plain, given = (
         node_config(inputs(source__failover=source(**fields)["failover"]))["source"]["failover"]
-        for fields in ({}, {"stalledAfter": "1m"})
+        for fields in ({}, {field: value})
     )
-    assert "stalled_after" not in plain
-    assert given == plain | {"stalled_after": "1m"}
-    assert not needs_restart("source.failover.stalled_after")
+    assert key not in plain
+    assert given == plain | {key: value}
+    assert not needs_restart(f"source.failover.{key}")
 
 
 def test_nodes_reload_the_keys_that_restart_no_pod_and_report_their_file():

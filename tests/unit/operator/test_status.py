@@ -270,6 +270,34 @@ def test_gtid_lag_and_index_changes_cause_no_status_write() -> None:
     assert without_volatile(one) != without_volatile({**one, "leader": "another"})
 
 
+@pytest.mark.parametrize(
+    ("stored", "reported", "shown"),
+    [
+        (None, 1.5432, 1.5),
+        (1.5, 1.9, 1.5),
+        (1.5, 2.44, 2.4),
+        (60.0, 70.0, 60.0),
+        (60.0, 30.0, 30.0),
+        (1.5, None, None),  # as from a node of an earlier release
+        (1.5, float("nan"), None),
+        (1.5, "soon", None),
+    ],
+)
+def test_failover_seconds_cause_a_status_write_only_if_they_change_clearly(stored, reported, shown) -> None:
+    world = running()
+    seen = world.observed()
+
+    def after_poll(seconds: object, present: Json) -> Json:
+        parsed = node_view({"protected": {"state": "protected", "failover_seconds": seconds}}, {}).failover_seconds
+        pods = [replace(pod, node=replace(pod.node, failover_seconds=parsed)) for pod in seen.pods if pod.node]
+        return status_of(world, replace(seen, pods=pods), present)
+
+    before = after_poll(stored, {})
+    after = after_poll(reported, before)
+    assert Status.model_validate(after).source.failover_seconds == shown
+    assert (after == before) == (without_volatile(after) == without_volatile(before)) == (shown == stored)
+
+
 def test_long_gtid_set_is_truncated() -> None:
     world = running()
     seen = world.observed()

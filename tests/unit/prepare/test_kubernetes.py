@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import json
 from contextlib import closing
@@ -16,6 +17,7 @@ from kingbus_node.jobs.cluster_files import kubernetes
 from kingbus_node.jobs.cluster_files.files import ClusterFiles, write_private
 from kingbus_node.jobs.cluster_files.spec_files import SpecFiles
 from kingbus_node.jobs.cluster_files.spec_mounts import MountedFiles
+from kingbus_operator.api.types import Failover
 
 SECRETS = {
     "moco": {"REPL_PASSWORD": b"reading", "ADMIN": b"boss", "ADMIN_PASSWORD": b"managing", "ROOT": b"root's"},
@@ -27,6 +29,7 @@ SOURCE = {
     "tls": {"mode": "VerifyIdentity", "secretRef": {"name": "tls", "caKey": "ca.pem"}},
     "failover": {
         "mode": "Automatic",
+        "crashedAfter": "1s500ms",
         "candidates": [{"host": "db2", "port": 3306}],
         "adminSecretRef": {"name": "moco", "usernameKey": "ADMIN", "passwordKey": "ADMIN_PASSWORD"},
     },
@@ -49,7 +52,25 @@ def test_files_have_only_the_named_keys_and_convert_back_unchanged(tmp_path):
     assert (read_user(settings), settings.tls.mode, settings.tls.cert) == ("reader", "verify-identity", None)
     named = settings.password_file, settings.failover.admin_user_file, settings.failover.admin_password_file
     assert [*map(files.read, (*named, settings.tls.ca))] == [b"reading", b"boss", b"managing", b"the CA"]
+    assert settings.failover.crashed_after == 1.5
     assert kubernetes.changed_source(CLUSTER, files, read_secret) == SOURCE
+
+
+@pytest.mark.parametrize(("configured", "field"), [(None, None), (1, "1s"), ("0.25s", "250ms"), ("2min", "120s")])
+def test_spec_gets_crashed_after_only_from_a_configuration_that_has_it(tmp_path, configured, field):
+    cluster = copy.deepcopy(CLUSTER)
+    del cluster["spec"]["source"]["failover"]["crashedAfter"]
+    contents, _ = kubernetes.files_of(cluster, read_secret, (10, 11))
+    for name, content in contents.items():
+        write_private(tmp_path / name, content)
+    files = ClusterFiles(tmp_path)
+    if configured is not None:
+        files.change_source(lambda source: source["failover"].update(crashed_after=configured))
+
+    failover = kubernetes.changed_source(cluster, files, read_secret)["failover"]
+
+    assert failover.get("crashedAfter") == field
+    assert Failover.model_validate(failover).crashed_after == field
 
 
 def test_missing_key_is_named():

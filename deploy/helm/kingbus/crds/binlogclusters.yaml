@@ -75,6 +75,11 @@ spec:
       jsonPath: .status.phase
       description: The cluster's phase
       priority: 1
+    - name: Failover
+      type: number
+      jsonPath: .status.source.failoverSeconds
+      description: Seconds that a failover would take now
+      priority: 1
     subresources:
       status: {}
       scale:
@@ -445,6 +450,12 @@ spec:
                         pattern: ^([0-9]+(s|m|h|d|w))+$
                         maxLength: 24
                         default: 10s
+                      crashedAfter:
+                        description: 'How long to wait instead if the source''s process has crashed, such as 1s or 500ms.
+                          Default: the value of after. Images of earlier releases do not accept it.'
+                        type: string
+                        pattern: ^([0-9]+(ms|s|m|h|d|w))+$
+                        maxLength: 24
                       stalledAfter:
                         description: 'How long commits may stand still, or a MariaDB source may be silent, before automatic
                           failover starts: at least 5s. Default: 30s. Images of earlier releases do not accept it.'
@@ -2133,6 +2144,10 @@ spec:
                     type: boolean
                   lagSeconds:
                     description: Replication lag behind the source, in seconds.
+                    type: number
+                  failoverSeconds:
+                    description: For how long writes would stop if the source crashed now, in seconds. It is an estimate,
+                      and small changes are not shown.
                     type: number
                 nullable: true
               gtid:

@@ -151,10 +151,10 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
     failover.setdefault("adminSecretRef", _admin_reference(cluster["metadata"]["name"]))
 
 
-def _set_optional(section: Document, key: str, items: Sequence[object]) -> None:
-    """Set a list that earlier releases do not know, or remove it if it is empty."""
-    if items:
-        section[key] = items
+def _set_optional(section: Document, key: str, value: Sequence[object]) -> None:
+    """Set a list or a text that earlier releases do not know, or remove it if it is empty."""
+    if value:
+        section[key] = value
     else:
         section.pop(key, None)
 
@@ -167,6 +167,13 @@ def _set_modes(failover: Document, settings: SourceSettings) -> None:
     failover.pop("keepService", None)
     if settings.failover.rejoin != "manual" or "rejoin" in failover:  # the CRD of an earlier release lacks it
         failover["rejoin"] = settings.failover.rejoin.capitalize()
+    if settings.failover.crashed_after is not None:
+        failover.setdefault("crashedAfter", _duration(settings.failover.crashed_after))
+
+
+def _duration(seconds: float) -> str:
+    """Return a duration as the CRD accepts it, which is without a fraction."""
+    return f"{seconds:.0f}s" if seconds % 1 == 0 else f"{seconds * 1000:.0f}ms"
 
 
 def users_secret(cluster: Document) -> str:
@@ -318,7 +325,8 @@ def copy_changes(
 
 def _copy_source(source: Document, own: Document, running: ClusterFiles, local: ClusterFiles) -> None:
     own |= {key: source[key] for key in ("endpoints", "publicKeys") if source.get(key)}
-    failover, copied = own.setdefault("failover", {}), ("candidates", "revision", "keepKeys", "adminSecretRef")
+    failover = own.setdefault("failover", {})
+    copied = ("candidates", "revision", "keepKeys", "adminSecretRef", "crashedAfter")
     failover |= {key: value for key, value in source["failover"].items() if key in copied}
     _set_optional(failover, "readReplicas", source["failover"].get("readReplicas", []))
     _set_modes(failover, running.config.source)
@@ -374,6 +382,7 @@ def _set_servers(settings: Document, source: Document) -> None:
         "candidates": [*map(str, _addresses(failover.get("candidates", ())))],
     }
     _set_optional(settings["failover"], "read_replicas", [*map(str, _addresses(failover.get("readReplicas", ())))])
+    _set_optional(settings["failover"], "crashed_after", failover.get("crashedAfter", ""))
 
 
 def _trusted_keys(source: Document, read_secret: ReadSecret) -> bytes:
