@@ -19,6 +19,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -42,7 +43,7 @@ from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.release import release_source
-from kingbus_node.failover.state import read_fallback, readers_with_room, routed_server
+from kingbus_node.failover.state import crash_wait, read_fallback, readers_with_room, routed_server
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.healing.healer import Healer
@@ -373,10 +374,9 @@ class Node:
             lambda: routed_server(self.config, self._log.state.metadata),
             topology.identified_ip,
             topology.is_same_server,
+            lambda server: crash_wait(self.config, topology.metadata, server),
         )
-        fallback = Routing(
-            lambda: read_fallback(self.config, topology.metadata), topology.identified_ip, topology.is_same_server
-        )
+        fallback = replace(routing, server=lambda: read_fallback(self.config, topology.metadata))
         source = SourceService.in_pod(routing)
         reads = ReadService.beside(source, fallback, lambda: readers_with_room(topology.metadata)) if source else None
         for service in (LeaderService.in_pod(), source, reads):

@@ -16,6 +16,7 @@ from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.kube import source_service
 from kingbus_node.kube.api import ApiError, ServiceApi
 from kingbus_node.kube.deletion import Deletion
 from kingbus_node.kube.read_service import ReadService
@@ -59,11 +60,14 @@ class Leader:
     def __init__(self, slices, monkeypatch):
         self.slices = slices
         self.source = self.identified = self.also_at = None
+        self.crash_wait = None
         self._names = fake_dns(monkeypatch)
         self._term = 0
 
     def service(self):
-        routing = Routing(lambda: self.source, lambda _: self.identified, lambda _, ip: ip == self.also_at)
+        routing = Routing(
+            lambda: self.source, lambda _: self.identified, lambda _, ip: ip == self.also_at, lambda _: self.crash_wait
+        )
         return SourceService(self.slices, "orders-source", routing)
 
     def routes(self, source, dns, identified=None, also_at=None):
@@ -131,6 +135,42 @@ def test_route_follows_the_leader_but_not_a_delayed_one(slices, monkeypatch):
     finally:
         thread.stop()
     assert leader.routes(DB1, [A], identified=A) == [B]
+
+
+def test_crashed_sources_address_stays_only_while_it_refuses_and_a_successor_is_due(slices, monkeypatch):
+    leader, refuses = Leader(slices, monkeypatch), source_service._refuses_connections
+
+    def after_crash(meanwhile=None, term=1, crash_wait=1.0):
+        """Return the addresses after a round without a route, and whether it waited. `meanwhile` gets the socket."""
+        tried = []
+
+        def try_address(address):
+            tried.append(address)
+            if len(tried) == 3 and meanwhile is not None:
+                assert leader.addresses() == [A]
+                meanwhile(port)
+            assert address.host == A
+            return refuses(Address("127.0.0.1", address.port))  # a slice cannot have a loopback address
+
+        monkeypatch.setattr(source_service, "_refuses_connections", try_address)
+        with socket.socket() as port:
+            port.bind(("127.0.0.1", 0))
+            leader.source, leader.identified = Address(DB1.host, port.getsockname()[1]), A
+            leader.crash_wait = crash_wait
+            leader.service()._sync(1)
+            leader.source = leader.identified = None
+            leader.service()._sync(term)
+        return leader.addresses(), len(tried) > 1
+
+    def promote(_):
+        leader.source, leader.identified = DB2, B
+
+    assert after_crash() == ([], True), "no successor has come"
+    monkeypatch.setattr(source_service, "_SUCCESSOR_WAIT", 3600)
+    assert after_crash(promote) == ([B], True), "one change, because kube-proxy would delay a second one"
+    assert after_crash(socket.socket.listen) == ([], True), "whatever answers there has not been identified"
+    assert after_crash(crash_wait=None) == after_crash(crash_wait=3600) == ([], False)
+    assert after_crash(term=2) == ([], False), "a new leader does not know for how long the address has stayed"
 
 
 def test_read_service_leads_to_the_recorded_replicas_or_else_the_identified_source(slices, monkeypatch):

@@ -3,12 +3,18 @@
 As in `leader_service`, each patch is conditional and carries the Raft term, so a delayed leader cannot overwrite a
 later one. An IP address is added only after the leader has identified the server at it: a recreated pod may be empty,
 and connections stay on it when the slice changes. DNS can only take an address away, which another pod may get next.
+
+An empty Service costs up to two seconds. kube-proxy applies one change a second, so the next address has to wait. And
+it refuses clients by ICMP, which the kernel limits to one message a second, so their next attempts hang for a second.
+The address of a crashed source therefore stays for a moment if its successor is due, but only while it refuses
+connections, and so leads to no server.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +26,7 @@ from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.kube.dns import resolve
 from kingbus_node.kube.leader_service import MANAGER, term_of, term_patch
 from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.waiting import polling
 
 logger = logging.getLogger(__name__)
 
@@ -29,6 +36,9 @@ SOURCE_ANNOTATION: Final = "kingbus.io/source"
 _CHANGE_INTERVAL: Final = 0.05  # seconds between looks for a new source: applications are waiting for it
 _RETRY_INTERVAL: Final = 0.25  # seconds between rounds while the source is not identified
 _RESYNC_INTERVAL: Final = 5.0  # seconds between rounds otherwise, which detect outside changes
+_SUCCESSOR_WAIT: Final = 3.0  # seconds for which the address of a crashed source may stay
+_SUCCESSOR_INTERVAL: Final = 0.02  # seconds between looks at that address, and for the successor
+_REFUSAL_TIMEOUT: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +48,7 @@ class Routing:
     server: Callable[[], Address | None]
     identified_ip: Callable[[Address], str | None]  # where its last poll identified that server; None if unknown
     is_also_at: Callable[[Address, str], bool]  # logs in at another IP address to identify it
+    crash_wait: Callable[[Address], float | None] | None = None  # see `failover.state.crash_wait`
 
     def target(self) -> tuple[Address | None, str | None]:
         server = self.server()
@@ -95,6 +106,10 @@ class SourceService:
             return True
         recorded = str(annotations.get(SOURCE_ANNOTATION, ""))
         wanted = self._endpoints(live, recorded)
+        if not wanted.ips and term_of(annotations) == term and (kept := self._address_to_keep(live, recorded)):
+            self._await_successor(kept)
+            target = self._target()
+            wanted = self._endpoints(live, recorded)
         if self._target() != target:  # the calls above can take seconds
             return False
         source, ports = wanted.source, _ports(wanted.port)
@@ -111,6 +126,27 @@ class SourceService:
             details = {"service": self.name, "where": source.partition("=")[0], "addresses": list(wanted.ips)}
             logger.info("the Service was updated", extra=details)
         return wanted.is_settled
+
+    def _address_to_keep(self, live: Json, recorded: str) -> Address | None:
+        """Return the slice's IP address and port, if they are those of a source that is replaced soon after a crash."""
+        owner, _, ip = recorded.partition("=")
+        if _only_ip(live) != ip or self._routing.crash_wait is None:
+            return None
+        try:
+            source = Address.parse(owner)
+        except ValueError:  # someone has edited the annotation
+            return None
+        crash_wait = self._routing.crash_wait(source)
+        if crash_wait is None or crash_wait >= _SUCCESSOR_WAIT:
+            return None
+        return Address(ip, source.port)
+
+    def _await_successor(self, kept: Address) -> None:
+        """Wait a moment for a server to route to, but only while the slice's address `kept` refuses connections."""
+        for _ in polling(_SUCCESSOR_WAIT, _SUCCESSOR_INTERVAL):
+            _server, identified_ip = self._routing.target()
+            if identified_ip is not None or not _refuses_connections(kept):
+                return
 
     def _endpoints(self, live: Json, recorded: str) -> Endpoints:
         """Return what the slice `live` should hold. `recorded` is its annotation."""
@@ -133,16 +169,32 @@ class SourceService:
 
 def _kept_ip(live: Json, recorded: str, server: Address) -> str | None:
     """Return the slice's IP address, if it is still that of `server`. `recorded` is the slice's annotation."""
+    ip = _only_ip(live)
+    if ip is None or live.get("ports") != _ports(server.port):
+        return None
+    owner, _, recorded_ip = recorded.partition("=")
+    is_recorded = recorded_ip == ip  # nodes of earlier releases change only the endpoints
+    if is_recorded and owner != str(server):
+        return None
+    addresses = resolve(server.host)
+    is_current = is_recorded if addresses is None else ip in addresses
+    return ip if is_current else None
+
+
+def _only_ip(live: Json) -> str | None:
     match live.get("endpoints"):
-        case [{"addresses": [str(ip)]}] if live.get("ports") == _ports(server.port):
-            owner, _, recorded_ip = recorded.partition("=")
-            is_recorded = recorded_ip == ip  # nodes of earlier releases change only the endpoints
-            if is_recorded and owner != str(server):
-                return None
-            addresses = resolve(server.host)
-            is_current = is_recorded if addresses is None else ip in addresses
-            return ip if is_current else None
+        case [{"addresses": [str(ip)]}]:
+            return ip
     return None
+
+
+def _refuses_connections(address: Address) -> bool:
+    """Return whether nothing listens at an address. Silence does not prove that: its pod may be gone."""
+    try:
+        socket.create_connection((address.host, address.port), _REFUSAL_TIMEOUT).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
 
 
 def _ports(port: int) -> list[Json]:
