@@ -11,6 +11,7 @@ from kingbus_node.dbserver.dba.privileges import rewind_privileges
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, OPTIONAL_GRANT
 from kingbus_node.dbserver.managed.status import MARIADB_START_FENCED
+from kingbus_node.dbserver.parallel_apply import DEPENDENCY_TRACKING, MARIADB_THREADS, MYSQL_WORKERS, THREADS, WORKERS
 from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
@@ -31,6 +32,13 @@ START_FENCED: Mapping[Flavor, Options] = {
     Flavor.MARIADB: {**{name.replace("_", "-"): value for name, value in MARIADB_START_FENCED.items()}, **_DURABLE},
 }
 """Options for servers that only Kingbus makes writable. On MySQL, Kingbus persists the fencing settings itself."""
+PARALLEL_APPLY: Mapping[Flavor, Options] = {
+    Flavor.MYSQL: {WORKERS: MYSQL_WORKERS, f"loose-{DEPENDENCY_TRACKING}": "WRITESET"},  # only 8.0 has the second
+    Flavor.MARIADB: {THREADS: MARIADB_THREADS},
+}
+"""Options with which a candidate keeps pace, as after ``kingbus source prepare``."""
+NEW_CLUSTER_WAITS: Mapping[str, str] = {"crashed_after": "1s"}
+"""The waits that ``kingbus source prepare`` writes into ``source.failover``."""
 
 
 def accounts(binaries: ServerBinaries, *, rewinds: bool = False) -> list[str]:
@@ -50,10 +58,13 @@ def accounts(binaries: ServerBinaries, *, rewinds: bool = False) -> list[str]:
     ]
 
 
-def failover_settings(directory: Path, servers: Sequence[Server], ports: Sequence[int], mode: str) -> dict[str, object]:
+def failover_settings(
+    directory: Path, servers: Sequence[Server], ports: Sequence[int], mode: str, *, as_new_cluster: bool = False
+) -> dict[str, object]:
     """Return the nodes' ``source`` settings for failover, and write the files that they name into `directory`.
 
     `ports` are where the nodes reach `servers`. The first server is the source; the others are candidates.
+    With `as_new_cluster`, a failover waits as long as in a new cluster. Otherwise it waits 3 s, also after a crash.
     """
     directory.mkdir(parents=True, exist_ok=True)
     keys = [server.public_key for server in servers if server.public_key is not None]
@@ -61,9 +72,10 @@ def failover_settings(directory: Path, servers: Sequence[Server], ports: Sequenc
     keys_file.write_text("".join(key.read_text() for key in keys))
     for name, text in (("administrator", ADMIN_USER), ("administrators-password", ADMIN_PASSWORD)):
         (directory / name).write_text(text)
+    waits = NEW_CLUSTER_WAITS if as_new_cluster else {"after": "3s"}
     failover = {
         "mode": mode,
-        "after": "3s",
+        **waits,
         "candidates": [f"127.0.0.1:{port}" for port in ports[1:]],
         "admin_user_file": str(directory / "administrator"),
         "admin_password_file": str(directory / "administrators-password"),
@@ -78,14 +90,15 @@ class FailoverTopology:
     """
 
     def __init__(self, binaries: ServerBinaries, directory: Path, mode: str, cleanup: ExitStack) -> None:
-        options = START_FENCED[binaries.flavor]
+        options = {**START_FENCED[binaries.flavor], **PARALLEL_APPLY[binaries.flavor]}
         self.servers = [
             cleanup.enter_context(Server(binaries, directory / name, server_id=number, options=options))
             for number, name in enumerate(("source", "replica"), 1)
         ]
         source, replica = self.servers
         source.sql(*accounts(binaries))
-        settings = failover_settings(directory, self.servers, [server.port for server in self.servers], mode)
+        ports = [server.port for server in self.servers]
+        settings = failover_settings(directory, self.servers, ports, mode, as_new_cluster=True)
         self.cluster = cleanup.enter_context(three_nodes(source, directory, {"source": settings}))
         replica_proxy = Forwarder(self._ready_node)
         cleanup.callback(replica_proxy.close)
