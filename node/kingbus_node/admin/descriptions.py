@@ -329,6 +329,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "leader has seen. Null for the source, for a server that is no replica or cannot be polled, and if the lag is "
         "unknown, as while the source does not answer.",
         "full": "Whether it has reached max_connections, or is so near it that new readers go to other replicas.",
+        "few_workers": "Whether it applies serially or with few threads, so that `kingbus candidates tune` would make "
+        "it faster.",
         "takes_reads": "Whether the address for reads leads to it.",
         "read_obstacle": "Why a server other than the source takes no reads; otherwise empty.",
         "reads_only": "Whether it is listed in `source.failover.read_replicas`, so that it is never promoted.",

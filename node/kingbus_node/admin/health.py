@@ -14,6 +14,7 @@ from kingbus_node.api.failover import ServerHealth
 from kingbus_node.api.findings import Finding, findings_of, merge, summarize
 from kingbus_node.api.source import WaitsFor
 from kingbus_node.dbserver.errors import Cause
+from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.monitor import MAX_LAG
 from kingbus_node.failover.outlook import BEHIND, rewind_first, summarize_rejoin
 from kingbus_node.failover.protection import Reason, describe_refill
@@ -291,11 +292,18 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
             yield Finding(f"{name} is not a replica", advice=advice)
         elif server.reads_only:
             if server.read_obstacle:
-                yield Finding(f"{name} takes no reads", f"it {server.read_obstacle}", _UNFIXABLE_ADVICE)
+                advice = _lag_advice(server) if server.behind and server.few_workers else _UNFIXABLE_ADVICE
+                yield Finding(f"{name} takes no reads", f"it {server.read_obstacle}", advice)
         elif server.obstacle and is_protected:  # otherwise the finding about protection says it
             yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", _UNFIXABLE_ADVICE)
         elif server.behind:
-            yield Finding(f"{name} is more than {MAX_LAG:g} s behind", BEHIND, "Find what slows or blocks its applier")
+            yield Finding(f"{name} is more than {MAX_LAG:g} s behind", BEHIND, _lag_advice(server))
+
+
+def _lag_advice(server: ServerHealth) -> str:
+    if server.few_workers:
+        return f"It {describe_few_workers(server.server)}. If that does not help, find what blocks its applier"
+    return "Find what slows or blocks its applier"
 
 
 def _source_advice(status: Status) -> str:

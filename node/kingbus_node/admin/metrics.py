@@ -105,6 +105,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     text = "1 while the source could fail without losing a commit, else 0. Leader only, with source.failover on."
     known = protected is not None and protected.state != "off"
     yield gauge("source_protected", text, protected.state == "protected" if protected is not None and known else None)
+    text = "Estimated pause in writes if the source crashed now. Leader only, with a candidate that can be promoted."
+    yield gauge("source_failover_estimated_seconds", text, None if protected is None else protected.failover_seconds)
 
     servers = status.servers
     text = "Managed servers, the source included, that cannot be polled. Leader only, with source.failover on."

@@ -62,6 +62,7 @@ class ServerHealth:
     unfinished: bool = False
     may_be_empty: bool = False
     full: bool = False
+    few_workers: bool = False
 
 
 @dataclass(frozen=True, slots=True)

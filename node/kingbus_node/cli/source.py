@@ -20,7 +20,14 @@ from kingbus_node.cli.output import Format, Report, numbered, output_option, pri
 from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
-from kingbus_node.cli.status import acknowledger_rows, format_endpoint, format_received, missing_rows, retention_rows
+from kingbus_node.cli.status import (
+    acknowledger_rows,
+    failover_time_rows,
+    format_endpoint,
+    format_received,
+    missing_rows,
+    retention_rows,
+)
 from kingbus_node.cli.typed import spelling
 from kingbus_node.jobs.changes.shutdown_hook import shutdown_hook_advice
 
@@ -223,7 +230,8 @@ def show_primary(client: AdminClient, form: Format) -> None:
     """Show which server takes writes, whether a failover would be safe, and which candidates can be promoted.
 
     The source is "protected" if it could fail now without losing a commit that a client saw succeed, and a candidate
-    could replace it. If it is not protected, the output gives the reasons.
+    could replace it. If it is not protected, the output gives the reasons. It also estimates for how long writes would
+    stop if the source crashed now.
     """
     primary = client.primary()
     show(client.last_json, form, _primary_report(primary))
@@ -294,6 +302,7 @@ def _primary_report(primary: Primary) -> Report:
             "Source": f"{text(primary.server)}, {access}",
             "Protected": _PROTECTED.get(primary.protected.state, primary.protected.state),
             **numbered("Reason", primary.protected.reasons),
+            **failover_time_rows(primary.protected),
             **({"Promotion": primary.promotion} if primary.promotion else {}),
             **numbered("Warning", primary.warnings),
         }

@@ -215,7 +215,15 @@ def _protection_rows(protected: Protection | None, health: HealthLines) -> dict[
     if protected is None or protected.state == "off":
         return {}
     reasons = health.join_unprinted(protected.reasons)
-    return {"Protected": "yes" if protected.state == "protected" else f"no: {reasons}" if reasons else "no"}
+    answer = "yes" if protected.state == "protected" else f"no: {reasons}" if reasons else "no"
+    return {"Protected": answer, **failover_time_rows(protected)}
+
+
+def failover_time_rows(protected: Protection) -> dict[str, str]:
+    """Say how long a failover would take now, if the leader knows."""
+    if protected.failover_seconds is None:
+        return {}
+    return {"Failover": f"would pause writes for about {seconds(protected.failover_seconds)}"}
 
 
 def _read_rows(servers: Sequence[ServerHealth]) -> dict[str, str]:

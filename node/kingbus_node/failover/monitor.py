@@ -23,6 +23,7 @@ from kingbus_node.dbserver.managed.change_check import ChangeCheck
 from kingbus_node.dbserver.managed.requirements import RunByOthers
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
+from kingbus_node.failover.backlog import Backlog, BacklogMeter
 from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.max_connections import ConnectionLimit
 from kingbus_node.failover.unused_domains import DomainFinder, UnusedDomains
@@ -64,6 +65,7 @@ class LastPoll:
     log_gtids: ExecutedSet | None = None  # the log's GTIDs before the poll began
     unused_domains: UnusedDomains = field(default_factory=UnusedDomains)  # those of `log_gtids` that it does not know
     lag: AppliedLag = field(default_factory=AppliedLag)
+    backlog: Backlog = field(default_factory=Backlog)  # what it has yet to apply of `log_gtids`
     log_lag: AppliedLag = field(default_factory=AppliedLag)  # how far the log is behind this server
     backlog_at: float = -math.inf  # until when the log may have been receiving old transactions of this server
     failures: int = 0  # the polls that have failed since this one
@@ -120,10 +122,14 @@ def unapplied_gtids(status: PolledServer, log_gtids: ExecutedSet) -> str:
     return str(compare(status.gtids, log_gtids).unapplied())
 
 
+def _unapplied(status: PolledServer, unused: UnusedDomains, log_gtids: ExecutedSet | None) -> ExecutedSet | None:
+    if log_gtids is None or log_gtids.flavor is not status.dialect.flavor:
+        return None
+    return compare(status.gtids, log_gtids).unapplied(deleted_domains=unused.deleted)
+
+
 def _lacks(status: PolledServer, unused: UnusedDomains, log_gtids: ExecutedSet) -> bool:
-    if log_gtids.flavor is not status.dialect.flavor:
-        return False
-    return bool(compare(status.gtids, log_gtids).unapplied(deleted_domains=unused.deleted))
+    return bool(_unapplied(status, unused, log_gtids))
 
 
 def _log_lacks(state: LogState, server_gtids: ExecutedSet) -> bool:
@@ -165,6 +171,7 @@ class _Poller:
         self._uuid = log.state.metadata.cluster_uuid
         self._lag = LagMeter()
         self._log_lag = LagMeter()
+        self._backlog = BacklogMeter()
         self._domains = DomainFinder(log)
         self._interrupter = Interrupter()
         self._ip: str | None = None
@@ -226,12 +233,15 @@ class _Poller:
                     last = self.last_poll.status
                     unused = self._domains.find(status.gtids, state)
                     self._log_lag.sample(started, status.gtids.executed)
+                    lag = self._lag.measure(partial(_lacks, status, unused))
+                    unapplied = _unapplied(status, unused, log_gtids)
                     self.last_poll = LastPoll(
                         status,
                         at=started,
                         log_gtids=log_gtids,
                         unused_domains=unused,
-                        lag=self._lag.measure(partial(_lacks, status, unused)),
+                        lag=lag,
+                        backlog=self._backlog.measure(started, status.gtids, unapplied, is_behind=lag.at_least > 0),
                         log_lag=self._log_lag.measure(partial(_log_lacks, self._log.state)),
                         backlog_at=self._backlog_at(state, started),
                         ip=self._ip,
@@ -299,6 +309,7 @@ class _Poller:
         if error != poll.error and not self._interrupter.stopped.is_set():
             logger.info("cannot poll %s: %s", self._endpoint, error)
         self._lag.sample(runtime.monotonic(), self._log.state.executed)  # a server falls behind while it is down, too
+        self._backlog = BacklogMeter()  # it may return with other data
         self.last_poll = replace(
             poll,
             error=error,

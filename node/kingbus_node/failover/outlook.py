@@ -17,8 +17,17 @@ from kingbus_node.api.failover import (
 )
 from kingbus_node.api.source import WaitsFor
 from kingbus_node.dbserver.managed.requirements import describe_unsynced_binlog, semi_sync_risks
+from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.decisions import describe_doubted_source
-from kingbus_node.failover.faults import Kind, Obstacle, candidates_can_probe, failover_obstacle, source_fault
+from kingbus_node.failover.estimate import failover_seconds
+from kingbus_node.failover.faults import (
+    Kind,
+    Obstacle,
+    candidates_can_probe,
+    crash_wait,
+    failover_obstacle,
+    source_fault,
+)
 from kingbus_node.failover.log_lag import has_watched_source, log_lag
 from kingbus_node.failover.logins import login_problems
 from kingbus_node.failover.monitor import MAX_LAG, LastPoll
@@ -85,7 +94,7 @@ def protection(seen: Observation, errors: Sequence[str]) -> Protection:
     if not reasons and (writable := seen.metadata.writable) and writable.away:
         reasons = [f"{seen.source} was unavailable, and applications are not routed to it yet"]
     reasons += [error for error in errors if error not in reasons]
-    return Protection("unprotected" if reasons else "protected", reasons)
+    return Protection("unprotected" if reasons else "protected", reasons, failover_seconds(seen))
 
 
 def _without_semi_sync_risks(seen: Observation, reasons: Sequence[str]) -> list[str]:
@@ -125,6 +134,9 @@ def warnings(seen: Observation) -> Iterator[str]:
     for endpoint in seen.promotable():
         if seen.poll(endpoint).is_behind:
             yield f"{endpoint} is more than {MAX_LAG:g} s behind: {BEHIND}"
+    for endpoint, poll in seen.polls.items():
+        if poll.is_behind and _has_few_workers(seen, endpoint):
+            yield f"{endpoint} {describe_few_workers(endpoint)}"
     if len(stale := login_problems(seen)) < len(seen.promotable()):
         yield from stale
 
@@ -149,6 +161,7 @@ def server_health(seen: Observation) -> list[ServerHealth]:
             compared_at=_compared_at(seen, at),
             applied_lag_seconds=None if at == seen.source else _applied_lag(seen, poll),
             full=_is_full(seen, at),
+            few_workers=_has_few_workers(seen, at),
             takes_reads=str(at) in readers,
             read_obstacle="" if str(at) in readers else _read_obstacle(seen, at),
             reads_only=seen.is_reads_only(at),
@@ -172,6 +185,14 @@ def _applied_lag(seen: Observation, poll: LastPoll) -> float | None:
 def _is_full(seen: Observation, endpoint: Address) -> bool:
     status = seen.poll(endpoint).current
     return str(endpoint) in seen.metadata.read_route.full or (status is not None and status.is_full)
+
+
+def _has_few_workers(seen: Observation, endpoint: Address) -> bool:
+    """Return whether a replica that Kingbus manages, and whose replication runs, would gain from more workers."""
+    status = seen.poll(endpoint).current
+    if status is None or not seen.is_managed or endpoint == seen.source:
+        return False
+    return status.has_few_workers and seen.replicates_here(status)
 
 
 def _read_obstacle(seen: Observation, endpoint: Address) -> str:
@@ -260,7 +281,7 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
     source, failover = seen.source, seen.config.source.failover
     poll, reader = seen.poll(source), seen.reader
     fault = source_fault(seen)
-    is_failing = poll.is_overdue or fault is not None
+    is_failing = seen.is_source_overdue or fault is not None
     if not seen.is_managed or poll.run_by_others or not (is_failing or reader.error is not None):
         return None
     promotion = seen.metadata.promotion
@@ -280,7 +301,10 @@ def next_failover(seen: Observation, refusal: str | None) -> NextFailover | None
         wait = f"{failover.after:g} s"
         if not candidates_can_probe(seen) and failover.stalled_after > failover.after:
             wait = f"{failover.stalled_after:g} s, or refuses connections for {wait}"
-        return NextFailover("waiting", f"{will} if the source answers no poll for {wait}")
+        text = f"{will} if the source answers no poll for {wait}"
+        if crash_wait(seen) < failover.after:
+            text += f", or {crash_wait(seen):g} s after a crash"
+        return NextFailover("waiting", text)
     left = max(0.0, fault.left)
     when = f"in {math.ceil(left)} s" if left else "now"
     condition = _CONDITIONS[fault.kind]

@@ -154,7 +154,7 @@ def test_disabling_failover_invalidates_earlier_protection(begin: Callable[..., 
     stage = begin(mysql)
     source, managed = stage.servers[0], dict(stage.settings)
     stage.restart_with(public_key_file=managed["public_key_file"])
-    wait_until(lambda: stage.view()["protected"] == {"state": "off", "reasons": []}, 60, "failover to be off")
+    wait_until(lambda: stage.view()["protected"]["state"] == "off", 60, "failover to be off")
     source.sql("SET GLOBAL rpl_semi_sync_source_enabled = 0")  # as it was before
     stage.cut_off(source)
     source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
@@ -408,6 +408,7 @@ def test_lagging_candidate_applies_whole_log_before_promotion(begin: Callable[..
         source.sql(*(f"INSERT INTO {TABLE} VALUES (5, {number})" for number in range(1, 200)))
         wait_until(lambda: "10 s behind" in str(stage.view().get("warnings")), 60, "a warning", interval=0.2)
         stage.wait_protected()
+        wait_until(lambda: (stage.view()["protected"]["failover_seconds"] or 0) > 10, 60, "a long failover time")
         source.kill()
         wait_until(
             lambda: stage.view().get("promotion"), 90, "a failover", interval=0.2, found=lambda: str(stage.view())
@@ -424,7 +425,7 @@ def test_mariadb_startup_fence_is_recorded_before_it_is_writable(
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_UNGUARDED", "looks")
     stage = begin(MARIADB)
-    wait_until(lambda: stage.view()["protected"] == {"state": "protected", "reasons": []}, 60, "it to be protected")
+    wait_until(lambda: stage.view()["protected"]["state"] == "protected", 60, "it to be protected")
 
 
 @pytest.mark.long(but=MARIADB)

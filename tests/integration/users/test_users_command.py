@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 from contextlib import closing
+from unittest.mock import ANY
 
 import pymysql
 import pytest
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.timeout(600)
 
 DEBEZIUM, FILTER = "docs/tasks/connect-debezium.md", "docs/tasks/filter-tables.md"
 RUN, CHECK = "## Run it", "## Check the result"
-PROTECTED = {"state": "protected", "reasons": []}
+PROTECTED = {"state": "protected", "reasons": [], "failover_seconds": ANY}
 SHOP = (
     "CREATE DATABASE shop",
     "CREATE TABLE shop.orders (id INT PRIMARY KEY)",

@@ -10,6 +10,7 @@ from unit.admin.fakes import REPLICA, STATUS, FakeNode
 from kingbus_node.admin.backend import Counters
 from kingbus_node.admin.metrics import Metrics, snapshot
 from kingbus_node.api.cluster import CopyProgress
+from kingbus_node.api.failover import Protection
 from kingbus_node.api.source import Source
 from kingbus_node.archive.calls import ArchiveState
 from kingbus_node.serve.latency import LatencyHistogram
@@ -142,3 +143,10 @@ def test_ack_latency_counts_clock_skew_as_zero() -> None:
     found = samples(metrics.exposition().decode())
     assert found["kingbus_source_ack_latency_seconds_count", ""] == 2
     assert found["kingbus_source_ack_latency_seconds_sum", ""] == 0.25
+
+
+def test_failover_time_has_a_sample_only_if_it_is_known():
+    key = ("kingbus_source_failover_estimated_seconds", "")
+    known = replace(STATUS, protected=Protection("protected", failover_seconds=1.5))
+    assert samples(scrape(FakeNode(known)))[key] == 1.5
+    assert key not in samples(scrape(FakeNode(replace(STATUS, protected=Protection("unprotected")))))

@@ -79,6 +79,12 @@ def test_rows_keep_the_reasons_that_are_not_listed_above():
     assert sum(row.count("its disk is full") for row in rows) == 1
 
 
+def test_failover_time_is_shown_if_it_is_known():
+    known = report(replace(STATUS, protected=Protection("protected", failover_seconds=1.5))).plain
+    assert "Failover would pause writes for about 1.5 s" in " ".join(known.split())
+    assert "Failover" not in report(replace(STATUS, protected=Protection("protected"))).plain
+
+
 def test_earlier_protection_of_a_lost_source_is_not_listed_as_a_problem():
     protected = Protection("unprotected", ["cannot poll db1", Reason.WAS_PROTECTED])
     with serving(FakeNode(replace(STATUS, protected=protected))) as server:

@@ -105,3 +105,10 @@ def observation(polls=None, *, metadata=None, log=None, flavor=Flavor.MYSQL, mod
     state = LogState(flavor=flavor, executed=executed_from_json(flavor, str(log)), metadata=stored)
     polls = {at: poll if isinstance(poll, LastPoll) else LastPoll(poll) for at, poll in (polls or {}).items()}
     return replace(Observation(config, polls, state, DB1, READING, NODES, True, frozenset({"orders"}), {}), **changes)
+
+
+def with_failover(seen, **settings):
+    """Return an observation with other values in `source.failover`."""
+    source = seen.config.source
+    source = source.model_copy(update={"failover": source.failover.model_copy(update=settings)})
+    return replace(seen, config=seen.config.model_copy(update={"source": source}))

@@ -20,6 +20,7 @@ from unit.failover.observations import (
     observation,
     replica_status,
     source_status,
+    with_failover,
 )
 
 from kingbus_node.admin.health import assess
@@ -30,8 +31,9 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
+from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.outlook import next_failover, server_health
+from kingbus_node.failover.outlook import next_failover, server_health, warnings
 from kingbus_node.failover.protection import candidate_problems
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata, Promotion
@@ -157,6 +159,17 @@ def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protect
     made = observation({OTHER: replica_status(upstream=replace(UPSTREAM, problem="has stopped replication"))})
     (finding,) = assess(replace(STATUS, servers=server_health(made), protected=Protection("protected"))).findings
     assert str(finding).startswith("the candidate db2:3306 cannot be promoted: it has stopped replication. If you")
+
+
+@pytest.mark.parametrize("read_replicas", [(), (OTHER,)])
+@pytest.mark.parametrize(("lag", "few_workers", "is_advised"), [(20, True, True), (20, False, False), (0, True, False)])
+def test_tuning_is_advised_for_a_replica_that_lags_and_has_few_workers(lag, few_workers, is_advised, read_replicas):
+    poll = LastPoll(replica_status(has_few_workers=few_workers), lag=AppliedLag(lag, lag + 1))
+    made = observation({SOURCE: source_status(), OTHER: poll}, metadata=PROTECTED)
+    made = with_failover(made, read_replicas=read_replicas)
+    health = assess(replace(STATUS, servers=server_health(made), protected=Protection("protected")))
+    for text in (health.text, " ".join(warnings(made))):
+        assert ("`kingbus candidates tune db2:3306`" in text) == is_advised
 
 
 def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
