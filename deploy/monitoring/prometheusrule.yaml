@@ -198,6 +198,16 @@ spec:
             description: 'If the source failed now, commits could be lost, or no candidate could be promoted. Run `kingbus source primary` for the cause.'
             runbook: docs/reference/alerts.md#kingbussourceunprotected
 
+        # `for` is longer than the range, so that a single step up does not count as growth.
+        - alert: KingbusFailoverTimeGrowing
+          expr: max by (namespace, job) (deriv(kingbus_source_failover_estimated_seconds{job=~".*"}[10m])) > 0.01
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: 'A failover of {{ $labels.job }} would take longer and longer'
+            description: 'The best candidate does not keep pace with the source. Run `kingbus source primary` for the time and for advice.'
+            runbook: docs/reference/alerts.md#kingbusfailovertimegrowing
+
         - alert: KingbusSourceFailedOver
           expr: time() - max by (namespace, job) (kingbus_source_last_failover_timestamp_seconds{job=~".*"}) < 3600
           labels: {severity: warning}

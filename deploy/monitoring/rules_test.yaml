@@ -282,6 +282,29 @@ tests:
         exp_samples:
           - {labels: '{alertname="KingbusSourceUnprotected", job="orders"}', value: 1}
 
+  - name: a failover time that keeps growing, and others that do not
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x300'}
+      - {series: 'kingbus_source_failover_estimated_seconds{job="growing", instance="a"}', values: '1.5x10 2+5x30 140-20x6 1.5x30'}
+      - {series: 'kingbus_source_failover_estimated_seconds{job="new-leader", instance="a"}', values: '1.5x10 2+5x8 stale'}
+      - {series: 'kingbus_source_failover_estimated_seconds{job="new-leader", instance="b"}', values: '_x20 47+5x21 stale'}
+      - {series: 'kingbus_source_failover_estimated_seconds{job="constant", instance="a"}', values: '60.5x80'}
+      - {series: 'kingbus_source_failover_estimated_seconds{job="step", instance="a"}', values: '1.5x10 60.5x70'}
+      - {series: 'kingbus_source_failover_estimated_seconds{job="batch", instance="a"}', values: '1.5x10 30+30x4 120-30x3 1.5x60'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="KingbusFailoverTimeGrowing", job="growing"}', value: 1}
+          - {labels: '{alertname="KingbusFailoverTimeGrowing", job="new-leader"}', value: 1}
+      - expr: count by (job) (count_over_time(ALERTS{alertstate="firing", job=~"constant|step|batch"}[70m]))
+        eval_time: 70m
+        exp_samples: []
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples: []
+
   - name: a failover, whose former source is down and then returns with errant transactions
     interval: 1m
     input_series:

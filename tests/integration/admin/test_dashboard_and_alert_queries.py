@@ -45,6 +45,7 @@ LATENCY_ALERTS = {
 """The latency alerts, each with its histogram and the largest bucket that counts as fast enough."""
 FAILOVER_ALERTS = (
     "KingbusSourceUnprotected",
+    "KingbusFailoverTimeGrowing",
     "KingbusSourceFailedOver",
     "KingbusManagedServerDown",
     "KingbusSourceCrashLooping",
