@@ -39,7 +39,7 @@ _DURABLE: Final[Options] = {
 }
 _BY_FLAVOR: Final[dict[Flavor, Options]] = {
     Flavor.MYSQL: {"performance-schema": "ON", "innodb-redo-log-capacity": "256M"},
-    Flavor.MARIADB: {"innodb-log-file-size": "256M", "slave-parallel-mode": "optimistic"},
+    Flavor.MARIADB: {"innodb-log-file-size": "256M", "slave-parallel-max-queued": 1_000_000},
 }
 
 _KEYED: Final = ("CREATE TABLE t (id SERIAL PRIMARY KEY, v BLOB)",)

@@ -21,6 +21,9 @@ _STEADY_SHARE: Final = 0.6
 """A machine that cannot commit 1,000 times a second gets this share of its maximum as the steady rate."""
 _IDLE_SECONDS: Final = 2.0
 _CATCH_UP_SECONDS: Final = 600.0
+_FAILOVERS_IN_A_ROW: Final = 2
+_PROBATION_SECONDS: Final = 63.0
+"""After two failovers in a row, Kingbus gives up the short wait until a source has worked for a minute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,8 @@ class Experiment:
         self._site = site
         self._load_seconds = load_seconds
         self._steady_rate: int | None = None
+        self._failovers_in_a_row = 0
+        self._last_failover = 0.0
 
     def run(self, row: Row) -> Run:
         """Measure a row once. Raises BenchmarkError if an acknowledged commit is lost."""
@@ -59,6 +64,8 @@ class Experiment:
         source = site.source()
         ports = site.application_ports()
         seconds = _IDLE_SECONDS if row.load is Load.IDLE else self._load_seconds
+        if row.has_short_wait:
+            self._sit_out_probation(seconds)
         with ExitStack() as stack:
             writers = None if row.load is Load.IDLE else stack.enter_context(Writers(source, rate))
             started = time.monotonic()
@@ -74,6 +81,7 @@ class Experiment:
             os.kill(source.pid, row.fault)
             commit = await_commit(ports)
 
+            self._last_failover = time.monotonic()
             source.kill()
             new_source = site.source()
             if writers is not None:
@@ -85,6 +93,14 @@ class Experiment:
         ]
         profile = [(moment - failed_at, text) for moment, text in sorted(events, key=lambda event: event[0])]
         return Run(commit.returned - failed_at, reached, committed - applied[new_source], estimate, profile)
+
+    def _sit_out_probation(self, load_seconds: float) -> None:
+        """Count the failover that follows `load_seconds` from now, and delay it if it would be one too many."""
+        left = self._last_failover + _PROBATION_SECONDS - time.monotonic() - load_seconds
+        if left <= 0 or self._failovers_in_a_row == _FAILOVERS_IN_A_ROW:
+            time.sleep(max(left, 0))
+            self._failovers_in_a_row = 0
+        self._failovers_in_a_row += 1
 
     def _find_steady_rate(self) -> int:
         """Return the steady rate. The first call measures the maximum, for two seconds."""

@@ -45,6 +45,13 @@ class Row:
     load: Load
     fault: Signals = Signals.SIGKILL
 
+    @property
+    def has_short_wait(self) -> bool:
+        """Whether ``source.failover.crashed_after`` decides when the failover starts."""
+        if not isinstance(self.settings, KingbusSettings):
+            return False
+        return self.fault is Signals.SIGKILL and "crashed_after" not in self.settings.failover
+
 
 _NEW: Final = KingbusSettings()
 _AFTER_1S: Final = KingbusSettings({"after": "1s"})
