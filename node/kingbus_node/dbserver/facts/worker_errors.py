@@ -1,0 +1,39 @@
+"""Finds the error at which MySQL's parallel applier has stopped.
+
+When one worker fails, those with later transactions fail too. SHOW REPLICA STATUS has only the last of these errors.
+So it may name a transaction that is not at fault, and hide a duplicate key behind `ER_EARLIER_WORKER_FAILED`.
+MariaDB shows the first error by itself.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kingbus_node.dbserver.dialect import quote
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.queries import Queries
+
+ER_EARLIER_WORKER_FAILED: Final = 3030
+"""A worker has rolled back its transaction to keep the commit order. Nothing is wrong with that transaction."""
+_WORKERS: Final = "performance_schema.replication_applier_status_by_worker"
+
+
+def read_first_error(server: Queries, channel: str, shown: str) -> tuple[int, str] | None:
+    """Return the code and a description of the first error, if several workers have failed and the account may read
+    that. `shown` is the channel's Last_SQL_Error.
+    """
+    if _WORKERS not in shown:  # the error of a worker refers to this table
+        return None
+    try:
+        rows = server.query(
+            f"SELECT LAST_ERROR_NUMBER, LAST_ERROR_MESSAGE FROM {_WORKERS} "
+            f"WHERE CHANNEL_NAME = {quote(channel)} AND LAST_ERROR_NUMBER > 0 "
+            f"ORDER BY LAST_ERROR_NUMBER = {ER_EARLIER_WORKER_FAILED}, LAST_ERROR_TIMESTAMP"
+        )
+    except (QueryError, Refused):  # the account lacks the optional SELECT
+        return None
+    if len(rows) <= 1:
+        return None
+    code, message = rows[0]
+    transaction = str(message).partition(";")[0]  # the rest may quote a statement with a password's hash
+    return int(code or 0), f"{transaction}, and later ones failed after it. See the error log or {_WORKERS}"
