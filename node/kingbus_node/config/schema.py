@@ -166,6 +166,7 @@ class Retry(_Section):
 
 
 RejoinMode = Literal["manual", "clean", "rewind"]
+MAX_PATIENCE = 3.0
 
 
 class Failover(_Section):
@@ -193,6 +194,15 @@ class Failover(_Section):
     rejoin: Annotated[RejoinMode, Keyword] = "manual"
     admin_user_file: FilePath | None = None
     admin_password_file: FilePath | None = None
+
+    @property
+    def patience(self) -> float:
+        """Seconds for which a silent source gets to answer. It gets them twice before a failover: once on its open
+        connections, and once on new ones. So both together must take hardly longer than ``after``.
+        """
+        if self.mode == "off":
+            return MAX_PATIENCE
+        return min(MAX_PATIENCE, (self.after + 0.5) / 2)
 
 
 class SourceSettings(_Section):

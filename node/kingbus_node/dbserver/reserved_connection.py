@@ -8,9 +8,16 @@ from __future__ import annotations
 
 import functools
 import secrets
+from typing import Final
 
+from kingbus_node.dbserver.client.connection import ServerConnection
+from kingbus_node.dbserver.errors import Disconnected, Refused
+from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_status_like, read_variable
 from kingbus_node.dbserver.queries import Queries
+
+SPARE_CONNECTIONS: Final = 4
+"""How many of an account's connections the optional sessions leave to the dump, the polls and commands."""
 
 
 @functools.cache
@@ -31,3 +38,13 @@ def mark_poller(server: Queries) -> None:
 def shuts_out_poller(server: Queries) -> bool:
     """Return whether this process's poller cannot log in for as long as this connection stays open."""
     return is_reserved_in_use(server) and server.value(f"SELECT IS_FREE_LOCK('{_poller_lock()}')") == "1"
+
+
+def check_room(connection: ServerConnection, freed: int = 0) -> None:
+    """Raise an error if others need this connection more. `freed`: how many are closed if it is kept."""
+    if is_reserved_in_use(connection):
+        raise Disconnected("the source has reached max_connections")
+    if limit := int(connection.required_value("SELECT @@max_user_connections")):
+        used = sum(session.user == connection.user for session in read_sessions(connection)) - freed
+        if used + SPARE_CONNECTIONS > limit:
+            raise Refused(f"the account {connection.user!r} may have only {limit} connections (MAX_USER_CONNECTIONS)")

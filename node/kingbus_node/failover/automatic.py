@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -31,12 +32,15 @@ class AutomaticFailover:
 
     def reset(self) -> None:
         self.refusal: str | None = None  # why the last check started no failover that was due
+        self.due_at = math.inf  # when the failover that the last check awaited becomes due
         self._retry_at: dict[Address, float] = {}
         self._working: tuple[float, int] | None = None  # since when, and the reader's count of transactions then
 
     def check(self, leader_term: LeaderTerm) -> None:
         """Request a failover if one is due. Raises CommandRejected if there can be none."""
         seen = self._topology.observe()
+        fault = source_fault(seen)
+        self.due_at = math.inf if fault is None or fault.left <= 0 else runtime.monotonic() + fault.left
         self._follow_probation(leader_term, seen)
         try:
             target = automatic_target(seen)
@@ -44,7 +48,7 @@ class AutomaticFailover:
             self.refusal = str(error)
             raise
         self.refusal = None
-        if target is None or (fault := source_fault(seen)) is None:
+        if target is None or fault is None:
             return
         if fault.kind.may_recur and runtime.monotonic() < self._retry_at.get(seen.source, 0.0):
             return

@@ -101,7 +101,7 @@ class FailoverController:
         self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
         self.doubts = DoubtRecorder(self.topology, ingest)
         self._automatic = AutomaticFailover(self.topology, self._request_promotion)
-        self._watch = OutageWatch(self.topology, cluster, ingest)
+        self._watch = OutageWatch(self.topology, cluster, ingest, self._wake)
         self._drainer = Drainer(self.topology, switcher, self._request_promotion)
         self.thread = LeaderThread("failover", self._lead)
         self._changed = self.thread.changed
@@ -362,7 +362,8 @@ class FailoverController:
             if problems and problems != self._errors:
                 logger.warning("managed servers: %s", "; ".join(problems))
             self._errors = problems
-            self._sleep(leader_term, _ROUND_INTERVAL)
+            until_due = self._automatic.due_at - runtime.monotonic()
+            self._sleep(leader_term, until_due if 0 < until_due < _ROUND_INTERVAL else _ROUND_INTERVAL)
         self._errors = []  # they would be stale when this node leads again
         self._automatic.reset()
 

@@ -42,6 +42,7 @@ class Fault:
     kind: Kind
     text: str
     left: float  # seconds until an automatic failover is due
+    is_crash: bool = False  # the source is down, and gets only `crashed_after`
 
 
 def source_fault(seen: Observation) -> Fault | None:
@@ -57,8 +58,10 @@ def source_fault(seen: Observation) -> Fault | None:
 def _unreachable(seen: Observation) -> Fault | None:
     source, outage, limits = seen.source, seen.outage, seen.config.source.failover
     poll = seen.poll(source)
-    if seen.reader.is_receiving or not (poll.is_overdue or seen.why_not_source()):
+    if seen.reader.is_receiving or not (seen.is_source_overdue or seen.why_not_source()):
         return None
+    if (crash := _crashed(seen)) is not None:
+        return crash
     long_wait = max(limits.after, limits.stalled_after)
     wait = limits.after if candidates_can_probe(seen) or (outage is not None and outage.has_left) else long_wait
     if outage is not None and (outage.is_replaced or (seen.has_other_history and seen.why_not_source())):
@@ -68,6 +71,34 @@ def _unreachable(seen: Observation) -> Fault | None:
         text = f"{source} answers, but the cluster has been cut off from it for {poll.age:.0f} s"
         return Fault(Kind.CUT_OFF, text, long_wait - poll.age)
     return Fault(Kind.DOWN, f"{source} has been unreachable for {poll.age:.0f} s", wait - poll.age)
+
+
+def _crashed(seen: Observation) -> Fault | None:
+    """Return a fault if the source's process has died, and a majority of the voters has found no server at its address.
+    The address may fall silent afterwards, as that of a deleted pod does.
+    """
+    outage = seen.outage
+    if seen.crashed_for is None or not _replaces_crash_sooner(seen):
+        return None
+    if outage is None or not outage.was_vacant or outage.may_be_running or outage.is_replaced:
+        return None
+    return Fault(Kind.DOWN, f"{seen.source} has crashed", crash_wait(seen) - seen.crashed_for, is_crash=True)
+
+
+def crash_wait(seen: Observation) -> float:
+    """Return the seconds for which an automatic failover would now wait after a crash of the source.
+
+    A statement that crashes the source may crash the next one too. So after two such failovers in a row, the source
+    gets the time to restart, and further crashes count as a crash loop.
+    """
+    limits = seen.config.source.failover
+    if limits.crashed_after is None or seen.metadata.probation.failovers >= MAX_FUTILE_FAILOVERS:
+        return limits.after
+    return min(limits.crashed_after, limits.after)
+
+
+def _replaces_crash_sooner(seen: Observation) -> bool:
+    return crash_wait(seen) < seen.config.source.failover.after
 
 
 def candidates_can_probe(seen: Observation) -> bool:
@@ -106,8 +137,10 @@ def is_gone(seen: Observation) -> bool:
 
 def probing_candidate(seen: Observation) -> Address | None:
     """Return the candidate that is to try the source's address, if that can change a decision."""
-    if not seen.is_managed or not candidates_can_probe(seen) or not seen.poll(seen.source).is_overdue:
+    if not seen.is_managed or not candidates_can_probe(seen) or not seen.is_source_overdue:
         return None
+    if seen.crashed_for is not None and _replaces_crash_sooner(seen) and (seen.outage is None or _crashed(seen)):
+        return None  # the promotion would have to wait for the attempt
     found = None if seen.outage is None else seen.outage.found
     is_automatic = seen.config.source.failover.mode == "automatic"
     if found is Found.SILENCE or (is_automatic and found in (None, Found.NO_SERVER, Found.NO_ROUTE)):
@@ -165,7 +198,7 @@ def automatic_target(seen: Observation) -> Address | None:
         }
         raise CommandRejected(refusals[obstacle])
     if fault.kind in (Kind.DOWN, Kind.REPLACED, Kind.CUT_OFF):
-        needs_probe = fault.kind is Kind.DOWN and candidates_can_probe(seen)
+        needs_probe = fault.kind is Kind.DOWN and not fault.is_crash and candidates_can_probe(seen)
         if (outage := seen.outage) is None or (needs_probe and outage.candidate_reaches is None):
             return None
         if not outage.is_confirmed and outage.found is not Found.SOURCE:  # which takes logins, but hangs otherwise
@@ -178,7 +211,7 @@ def probation_changes(seen: Observation, fault: Fault) -> Changes:
     """Return the change that counts an automatic failover. It has helped once the next source has taken commits for a
     minute, and for longer than a crash loop took.
     """
-    if not fault.kind.may_recur:
+    if not (fault.kind.may_recur or fault.is_crash):
         return {}
     restarts = seen.recent_restarts() or [0]
     seconds = max(_PROBATION, restarts[-1] - restarts[0])

@@ -32,7 +32,7 @@ def announce_failover(
     if is_switchover and not request.automatic:
         return Metadata.next_failover.to(None)
     former, poll = seen.source, seen.poll(seen.source)
-    if fault is not None and fault.kind is not Kind.DOWN:
+    if fault is not None and (fault.kind is not Kind.DOWN or (fault.is_crash and not is_switchover)):
         reason = shorten(fault.text, _MAX_REASON)
     elif is_switchover:
         reason = "the source was unreachable, and came back during the promotion"

@@ -49,6 +49,7 @@ class Observation:
     repoint_failures: Mapping[Address, str]  # why a replica that is still stranded could not be repointed
     outage: Outage | None = None  # of `source`
     stale_logins: Mapping[str, str] = field(default_factory=dict)  # see `failover.logins`
+    crashed_for: float | None = None  # seconds since `failover.crash_watch` has seen `source` crash
 
     @property
     def metadata(self) -> Metadata:
@@ -98,6 +99,13 @@ class Observation:
     def was_last_seen_at_risk(self) -> bool:
         """Whether a poll has shown that clients can see unacknowledged commits. The log may not say so yet."""
         return self.poll(self.source).was_at_risk
+
+    @property
+    def is_source_overdue(self) -> bool:
+        """Whether the source has missed a poll. While its dump is silent too, it gets only `Failover.patience`."""
+        poll = self.poll(self.source)
+        is_dump_silent = self.reader.state is SourceState.CONNECTED and self.reader.is_silent
+        return poll.is_overdue or (is_dump_silent and poll.age > self.config.source.failover.patience)
 
     def is_acknowledging(self, source: Address) -> bool:
         reader = self.reader

@@ -28,6 +28,7 @@ class Outage:
     is_confirmed: bool = False  # another voter has tried too, and none has reached the source
     candidate_reaches: bool | None = None  # None until a candidate has tried
     has_left: bool = False  # a majority of the voters finds no server at the address, or another one
+    was_vacant: bool = False  # at some time in this outage, the leader and a majority found no server at the address
     silence: float = 0.0  # seconds since the source last answered or was found dead. It may have committed meanwhile
     longest_silence: float = 0.0  # in this outage
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
@@ -26,6 +26,7 @@ from kingbus_node.dbserver.client.auth_plugins import UnknownKeyError
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError, Unanswered
 from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.same_server import read_key_like
+from kingbus_node.failover.crash_watch import CrashWatch
 from kingbus_node.failover.faults import is_gone, probing_candidate
 from kingbus_node.failover.monitor import OVERDUE, lost_gtids
 from kingbus_node.failover.observation import Observation
@@ -44,8 +45,8 @@ logger = logging.getLogger(__name__)
 
 _REACH_RPC: Final = "reach"
 _QUESTION: Final = "outage-question"  # the name of a thread that asks a node or a server
-_INTERVAL: Final = 0.2
-_LOGIN_TIMEOUT: Final = 2.0
+_INTERVAL: Final = 0.1
+_MAX_LOGIN_TIMEOUT: Final = 2.0
 _REACH_TIMEOUT: Final = 3.5  # nodes of earlier releases try for 3 s
 _ASK_AGAIN: Final = 1.0
 _ASK_AGAIN_SLOWLY: Final = 5.0  # failed logins can lock an account
@@ -68,10 +69,15 @@ _ANSWERS: Final[dict[Found, bool | str]] = {
 class OutageWatch:
     """Keeps `Topology.outage` up to date. It has its own thread, because a promotion can take long."""
 
-    def __init__(self, topology: Topology, cluster: Cluster, ingest: IngestManager) -> None:
+    def __init__(
+        self, topology: Topology, cluster: Cluster, ingest: IngestManager, on_answer: Callable[[], None]
+    ) -> None:
+        """`on_answer` is called when the nodes or the candidate have found something new."""
+        self._on_answer = on_answer
         self._topology = topology
         self._cluster = cluster
         self._ingest = ingest
+        self._crashes = CrashWatch(topology, ingest)
         self._recheck_at = 0.0
         self._reset()
         topology.connections.answer_nodes(cluster, _REACH_RPC, self._handle_reach)
@@ -80,6 +86,7 @@ class OutageWatch:
         self._source, self._since = source, runtime.monotonic()
         self._silent_since = self._since
         self._longest_silence = 0.0
+        self._was_vacant = False
         self._ask_at = self._probe_at = 0.0
         self._answers: Outage | None = None  # of the nodes
         self._asking: Future[Outage] | None = None
@@ -92,6 +99,7 @@ class OutageWatch:
         def run_round() -> None:
             self._watch(leader_term)
             self._recheck_nodes(leader_term)
+            self._crashes.keep_session(leader_term)
 
         with repeating("outage-watch", _INTERVAL, run_round):
             yield
@@ -109,14 +117,22 @@ class OutageWatch:
         self._ask_nodes(leader_term, seen)
         self._ask_candidate(seen)
         if self._answers is not None:
-            outage = replace(self._answers, source=seen.source, candidate_reaches=self._candidate_reaches)
+            self._was_vacant |= self._answers.found is Found.NO_SERVER and self._answers.has_left
+            outage = replace(
+                self._answers,
+                source=seen.source,
+                candidate_reaches=self._candidate_reaches,
+                was_vacant=self._was_vacant,
+            )
             self._topology.outage = self._with_times(seen, outage)
+            if seen.outage is None or _findings(seen.outage) != _findings(outage):
+                self._on_answer()
             if is_gone(self._topology.observe()):
                 self._topology.withdraw_route(leader_term, seen.source)
 
     def _with_times(self, seen: Observation, outage: Outage) -> Outage:
         now = runtime.monotonic()
-        if outage.is_dead or not seen.poll(seen.source).is_overdue:
+        if outage.is_dead or not seen.is_source_overdue:
             self._silent_since = now
         silence = now - self._silent_since
         self._longest_silence = max(self._longest_silence, silence)
@@ -189,7 +205,7 @@ class OutageWatch:
                 return None
             try:
                 with self._topology.connect(candidate) as server:
-                    return server.reaches(source)
+                    return server.reaches(source, self._topology.config.source.failover.patience)
             except ServerError as error:
                 logger.info("cannot ask %s whether it reaches %s: %s", candidate, source, error)
                 return None
@@ -209,8 +225,9 @@ class OutageWatch:
     def _look(self, endpoint: Address) -> Found:
         """Log in as the reader would. If a waiting commit blocks that, a standby session still reaches the source."""
         state, settings, started = self._topology.state, self._topology.settings(), runtime.monotonic()
+        timeout = min(_MAX_LOGIN_TIMEOUT, settings.failover.patience)
         try:
-            with self._topology.connections.as_reader(endpoint, settings, _LOGIN_TIMEOUT) as server:
+            with self._topology.connections.as_reader(endpoint, settings, timeout) as server:
                 if (identity := source_identity(state)) and read_key_like(server, identity) != identity:
                     return Found.OTHER_SERVER
                 if not self._topology.is_managed or state.metadata.settings.accept_missing:
@@ -221,13 +238,17 @@ class OutageWatch:
         except ServerError as error:
             if isinstance(error, Unanswered) and self._ingest.standby.is_answered():
                 return Found.SOURCE
-            return _classify(error, has_timed_out=runtime.monotonic() - started >= _LOGIN_TIMEOUT)
+            return _classify(error, has_timed_out=runtime.monotonic() - started >= timeout)
 
 
 def _tally(source: Address, found: Found, answers: list[object], voters: int) -> Outage:
     """Combine what the leader has found with the `answers` of other nodes. `voters` also counts those that are down."""
     has_left = [_ANSWERS[found], *answers].count(_HAS_LEFT) > voters // 2
     return Outage(source, 0.0, found, is_confirmed=bool(answers) and True not in answers, has_left=has_left)
+
+
+def _findings(outage: Outage) -> tuple[object, ...]:
+    return outage.found, outage.is_confirmed, outage.has_left, outage.candidate_reaches
 
 
 def _is_suspect(seen: Observation) -> bool:

@@ -199,7 +199,7 @@ class PromotionRunner:
         """
         seen = self._topology.observe()
         poll = seen.poll(source)
-        if request.automatic and poll.is_overdue and not seen.reader.is_receiving:  # the nodes have just tried
+        if request.automatic and seen.is_source_overdue and not seen.reader.is_receiving:  # the nodes have just tried
             return None
         if seen.is_stalled or seen.why_not_source():  # it cannot hand over, and any change of it may hang
             return None
@@ -270,7 +270,8 @@ class PromotionRunner:
             return False
         seen = self._topology.observe()
         has_lost_data = seen.why_not_source() or seen.why_source_doubted()
-        return seen.status(failed) is not None and not has_lost_data and not seen.is_stalled
+        is_answering = seen.status(failed) is not None and not seen.is_source_overdue
+        return is_answering and not has_lost_data and not seen.is_stalled
 
     def _stop_replication(
         self,

@@ -78,6 +78,7 @@ class Topology:
         self._repoint_locks: dict[Address, runtime.Lock] = {}
         self.repoint_failures: dict[Address, str] = {}  # see `Observation`
         self.outage: Outage | None = None
+        self._crashed_at: dict[Address, float] = {}  # when the last crash of a source was noticed
         self.hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
         live.subscribe(self._on_reload)
@@ -213,7 +214,19 @@ class Topology:
             repoint_failures=self.repoint_failures.copy(),
             outage=outage if outage is not None and outage.source == source else None,
             stale_logins=self._stale_logins(),
+            crashed_for=self._crashed_for(source, polls.get(source)),
         )
+
+    def _crashed_for(self, source: Address, poll: LastPoll | None) -> float | None:
+        """Return the seconds since the source has crashed, unless it has answered a poll since then."""
+        crashed_at = self._crashed_at.get(source)
+        if crashed_at is None or poll is None or poll.at > crashed_at:
+            return None
+        return runtime.monotonic() - crashed_at
+
+    def note_crash(self, source: Address) -> None:
+        self._crashed_at = {source: runtime.monotonic()}
+        self.poll_now(source)
 
     def poll_now(self, endpoint: Address) -> None:
         if (monitor := self._monitor) is not None:

@@ -31,6 +31,7 @@ from kingbus_node.dbserver.negotiation import (
     request_semi_sync,
 )
 from kingbus_node.source.errors import OwnReplica
+from kingbus_node.source.settings import heartbeat_period
 
 OWN_REPLICA: Final = (
     "is a replica of this cluster, so it has no new transactions. To make it the source, first run STOP REPLICA; "
@@ -127,7 +128,7 @@ def check_and_register(
     register: bool = True,
 ) -> SourceInfo:
     """Check the source, register as its replica, and negotiate checksums, heartbeats and semi-sync.
-    `heartbeat`: its period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
+    `heartbeat`: its longest period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
     `register`: false for a check beside a running dump, whose entry in SHOW REPLICAS would be replaced.
     """
     flavor, version = connection.dialect.flavor, connection.dialect.version_text
@@ -139,7 +140,7 @@ def check_and_register(
         server_id = _check_server(connection, settings)
         clusters = _check_cluster_chain(connection, replica)
         replicates = _refuse_replica(connection, replica)
-        terms = negotiate(connection, replica.uuid, heartbeat)
+        terms = negotiate(connection, replica.uuid, min(heartbeat, heartbeat_period(settings)))
         if terms.server_uuid and terms.server_uuid == replica.uuid.lower():
             raise Refused(
                 f"the source at {connection.endpoint} has server_uuid {terms.server_uuid}, the same as this cluster. "

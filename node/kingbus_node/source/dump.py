@@ -148,8 +148,8 @@ class IngestDump:
                 self._go_live(self._lend)
             elif left <= 0 and (self._trickled or not count):
                 raise Disconnected(
-                    f"no data from the source for {self._timeout - left:.0f} s, although heartbeats were requested "
-                    f"every {self._context.heartbeat:g} s: the source is hung or the network is down"
+                    f"no data from the source for {self._timeout - left:.0f} s, although heartbeats were requested: "
+                    "the source is hung or the network is down"
                 )
             elif not count:
                 self._link.wait(left)

@@ -44,7 +44,7 @@ from kingbus_node.util.threads import in_thread
 logger = logging.getLogger(__name__)
 
 HEARTBEAT: Final = 2.0
-"""Seconds of silence after which the source is asked to send a heartbeat."""
+"""Seconds of silence after which the source is asked to send a heartbeat, or sooner: see `heartbeat_period`."""
 _TRIES: Final = 8
 _FREE_SPACE_INTERVAL: Final = 1.0  # seconds between checks for free space
 _MAX_RETRY_DELAY: Final = 3600.0
@@ -95,7 +95,7 @@ class SourceReader:
         self._settings = settings
         self._on_end = on_end
         self._first = 0 if switch is None else settings.endpoints.index(switch.endpoint)
-        self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file)
+        self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file, settings.failover.patience)
         self._context = DumpContext(log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack)
         self._stopped = self._context.interrupter.stopped
         self._connector = Connector(

@@ -89,10 +89,18 @@ def managed_settings(config: Config, metadata: Metadata) -> SourceSettings:
     )
 
 
+def heartbeat_period(settings: SourceSettings) -> float:
+    """Return the seconds of silence after which the source is to send a heartbeat, which may itself be late."""
+    patience = settings.failover.patience
+    return max(patience - 1, patience / 2)
+
+
 def reader_must_reconnect(old: SourceSettings, new: SourceSettings) -> bool:
     """Return whether a change concerns the binlog connection, whose restart pauses commits for a moment."""
     is_toggled = (old.failover.mode == "off") != (new.failover.mode == "off")
-    return is_toggled or old.model_copy(update={"failover": new.failover}) != new
+    if is_toggled or heartbeat_period(old) != heartbeat_period(new):
+        return True
+    return old.model_copy(update={"failover": new.failover}) != new
 
 
 def poller_must_reconnect(old: SourceSettings, new: SourceSettings) -> bool:

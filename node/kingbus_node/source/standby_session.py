@@ -24,9 +24,8 @@ from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.facts.binlog_files import read_gtid_purged
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.identity import read_identity
-from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_variable
-from kingbus_node.dbserver.reserved_connection import is_reserved_in_use
+from kingbus_node.dbserver.reserved_connection import check_room
 from kingbus_node.dbserver.semi_sync_dumps import enough_other_replicas, mark_dump
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, refusing_bad_replies
 from kingbus_node.source.errors import OtherServer
@@ -35,8 +34,6 @@ from kingbus_node.source.resume import read_last_file
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Metadata
 
-SPARE_CONNECTIONS: Final = 4
-"""How many of an account's connections standby sessions leave to the dump, the polls and commands."""
 _IDLE_TIMEOUT: Final = 3600  # seconds after which the source ends a session that could not be renewed
 _SCAN_TIMEOUT: Final = 15.0  # seconds for BINLOG_GTID_POS, which reads a binlog file from its start
 
@@ -86,7 +83,7 @@ class StandbySession:
                     raise Refused("the source has other semi-sync replicas")
                 if info.dialect.is_mariadb and read_variable(connection, "thread_handling") == "pool-of-threads":
                     session.checker = log_in()
-                _check_room(connection, 0 if replaces is None else len(replaces.connections))
+                check_room(connection, 0 if replaces is None else len(replaces.connections))
                 session._prepare()
             stack.pop_all()
             return session
@@ -156,13 +153,3 @@ class StandbySession:
         elif all(logged.has(gtid) for gtid in log_gtids.position().values()):
             self.gtid_positions[file, offset] = log_gtids
         return ServerGtids(logged, applied=MariadbState.parse(applied or ""))
-
-
-def _check_room(connection: ServerConnection, freed: int) -> None:
-    """Raise an error if others need this connection more. `freed`: how many are closed if it is kept."""
-    if is_reserved_in_use(connection):
-        raise Disconnected("the source has reached max_connections")
-    if limit := int(connection.required_value("SELECT @@max_user_connections")):
-        used = sum(session.user == connection.user for session in read_sessions(connection)) - freed
-        if used + SPARE_CONNECTIONS > limit:
-            raise Refused(f"the account {connection.user!r} may have only {limit} connections (MAX_USER_CONNECTIONS)")

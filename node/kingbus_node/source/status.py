@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -107,9 +108,13 @@ class _Health:
 class StatusTracker:
     """Records a reader's progress and failures. Only the thread that has the connection writes; any may read."""
 
-    def __init__(self, endpoints: tuple[Address, ...], heartbeat: float, on_file: Callable[[], None]) -> None:
+    def __init__(
+        self, endpoints: tuple[Address, ...], heartbeat: float, on_file: Callable[[], None], patience: float = math.inf
+    ) -> None:
+        """`patience`: the seconds after which the source counts as silent, at the latest."""
         self._endpoints = endpoints
         self._heartbeat = heartbeat
+        self._silent_after = min(1.5 * heartbeat, patience)
         self._on_file = on_file
         self._file = ""
         self._health = _Health(SourceState.STOPPED)
@@ -245,7 +250,7 @@ class StatusTracker:
             reconnects=max(0, connections - 1),
             connections=connections,
             quiet_seconds=time.monotonic() - max(self._started_at, self._last_commit_at),
-            is_silent=time.monotonic() - self.last_contact > 1.5 * self._heartbeat,
+            is_silent=time.monotonic() - self.last_contact > self._silent_after,
             acks=counters.acks,
         )
 

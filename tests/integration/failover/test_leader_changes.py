@@ -7,10 +7,10 @@ from contextlib import ExitStack, closing
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, send_command, wait_standby_sessions
 
+from kingbus_node.dbserver.reserved_connection import SPARE_CONNECTIONS
 from kingbus_node.demo.servers.instance import REPLICATION_USER
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.standby_session import SPARE_CONNECTIONS
 from kingbus_node.util.threads import in_thread
 
 THREAD_POOL = {"thread-handling": "pool-of-threads", "thread-pool-size": 1, "thread-pool-max-threads": 24}

@@ -205,7 +205,8 @@ def rejoin(world):
 
 def draw_configuration(random, servers):
     mode = random.choice(("automatic", "automatic", "manual"))
-    return configuration(servers, mode, random.choice(("rewind", "rewind", "clean", "manual")))
+    rejoin = random.choice(("rewind", "rewind", "clean", "manual"))
+    return configuration(servers, mode, rejoin, crashed_after=random.choice((0, 0.3, 0.3, None)))
 
 
 def reconfigure(world):
@@ -219,9 +220,9 @@ def reconfigure(world):
 
 
 def describe(config):
-    return (
-        f"{len(config.source.servers)} servers, {config.source.failover.mode}, rejoin {config.source.failover.rejoin}"
-    )
+    failover = config.source.failover
+    text = f"{len(config.source.servers)} servers, {failover.mode}, rejoin {failover.rejoin}"
+    return text if failover.crashed_after is None else f"{text}, {failover.crashed_after:g} s after a crash"
 
 
 _REPLICA_FAULTS = (filter_replica, write_on_replica, slow_down_replica, fail_transaction)

@@ -66,6 +66,10 @@ class Session(RealExecutor):
     def is_lost(self):
         return not self.server.is_up or self.server.boot != self._boot
 
+    @property
+    def has_crashed(self):
+        return self.is_lost and self._boot not in self.server.shut_down_boots
+
     def close(self):
         self._is_closed = True
 
@@ -169,8 +173,8 @@ class _Mariadb(_Modelled, MariadbServer):
 
 
 class _Mysql(_Modelled, MysqlServer):
-    def reaches(self, endpoint):
+    def reaches(self, endpoint, timeout=RESPONSE_TIMEOUT):
         network, origin = self.queries.network, self.queries.server.name
         other = network.servers[endpoint]
-        is_heard = partial(network.scheduler.wait_until, lambda: network.is_heard(origin, other), RESPONSE_TIMEOUT)
+        is_heard = partial(network.scheduler.wait_until, lambda: network.is_heard(origin, other), timeout)
         return self.queries.ask(lambda: is_heard() and other.is_up)

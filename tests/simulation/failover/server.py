@@ -74,6 +74,7 @@ class Server:
         self.on_shown = lambda _server, _transactions: None  # called with what a client has seen
         self._number, self._ids = number, count(1)
         self.boot = 0
+        self.shut_down_boots = set()  # those that did not end with a crash
         self.statements = []  # the changes that it has been sent
         self.on_statement = lambda _statement: None  # for scripted cases. It runs first, and may raise QueryError
         self.polled = {}  # for scripted cases: the fields of `PolledServer` that the model lacks
@@ -110,6 +111,7 @@ class Server:
         self.written.notify_all()
 
     def shut_down(self):
+        self.shut_down_boots.add(self.boot)
         self.set_semi_sync(enabled=False)
         self.crash()
 

@@ -76,6 +76,7 @@ _HANDSHAKE_HEAD: Final = struct.Struct("<IIB")
 _TLS_REQUEST: Final = 32
 """Length of the TLS request, which is a prefix of the longer handshake response."""
 
+_WAIT_INTERVAL: Final = 0.2  # seconds
 _RESERVED_LENGTH: Final = 1024
 """The length to which the command after `ServerConnection.reserve_thread` is padded."""
 
@@ -315,13 +316,25 @@ class _Client(Connection):
         poll.register(self._sock, select.POLLIN)
         return bool(poll.poll(timeout * 1000))
 
+    def is_reset(self) -> bool:
+        """Return whether a readable socket has been reset, rather than having data or an orderly end."""
+        try:
+            if self._sock is not None:
+                socket.socket.recv(self._sock, 1, socket.MSG_PEEK)  # below TLS, which may report both ends alike
+        except OSError as error:
+            return isinstance(error, ConnectionResetError)
+        return False
+
+    def read_reply(self) -> None:
+        self.reset_reply_limits()
+        self._read_packet()  # type: ignore[no-untyped-call]
+
     def ping_within(self, timeout: float) -> bool:
         is_new, self.awaits_pong = not self.awaits_pong, True
         if is_new:
             self._execute_command(COMMAND.COM_PING, b"")  # type: ignore[attr-defined]
         if self.is_readable(timeout if is_new else 0):
-            self.reset_reply_limits()
-            self._read_packet()  # type: ignore[no-untyped-call]
+            self.read_reply()
             self.awaits_pong = False
         return not self.awaits_pong
 
@@ -617,6 +630,26 @@ class ServerConnection(Queries):
             self._client.begin_command()
         except pymysql.err.MySQLError as error:
             raise _translate_error(error, "a command failed") from error
+
+    def is_reset_during(self, sql: str, keep_waiting: Callable[[], bool]) -> bool:
+        """Run a statement that has no result, and return whether the connection was reset before the reply. Meanwhile
+        the first byte of the next command lies unread in the server's socket. Raises Stopped unless `keep_waiting`.
+        """
+        client, deadline = self._client, time.monotonic() + self.timeout
+        try:
+            client.send_query(sql.encode())
+            client.begin_command()
+            while not client.is_readable(_WAIT_INTERVAL):
+                if not keep_waiting():
+                    raise Stopped("stopped while waiting for a statement")
+                if time.monotonic() > deadline:
+                    raise Unanswered(f"no answer within {self.timeout:g} s")
+            if client.is_reset():
+                return True
+            client.read_reply()
+        except pymysql.err.MySQLError as error:
+            raise _translate_error(error, "a statement failed") from error
+        return False
 
     def ping(self, timeout: float) -> bool:
         """Return whether the server answers in time. If not, the connection stays open, and further calls only look

@@ -332,8 +332,8 @@ class ManagedServer(ABC):
         """Undo `persist_fencing`."""
         return
 
-    def reaches(self, endpoint: Address) -> bool:  # noqa: ARG002
-        """Return whether this server can reach another one. Always False on MariaDB, which has no way to test that."""
+    def reaches(self, endpoint: Address, timeout: float = RESPONSE_TIMEOUT) -> bool:  # noqa: ARG002
+        """Return whether this server reaches another within `timeout` seconds. False on MariaDB, which cannot try."""
         return False
 
     def _control_replication(self, deadline: float | None, statement: str) -> None:

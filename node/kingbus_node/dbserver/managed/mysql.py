@@ -34,7 +34,7 @@ class MysqlServer(ManagedServer):
     def unpersist_fencing(self, deadline: float | None = None) -> None:
         self.execute(deadline, "RESET PERSIST IF EXISTS super_read_only", "RESET PERSIST IF EXISTS offline_mode")
 
-    def reaches(self, endpoint: Address) -> bool:
+    def reaches(self, endpoint: Address, timeout: float = RESPONSE_TIMEOUT) -> bool:
         """Return whether this server reaches `endpoint`, using a temporary replication channel. The channel's user does
         not exist, so a refused login counts as reachable.
         """
@@ -46,7 +46,7 @@ class MysqlServer(ManagedServer):
             dialect.start_replica(PROBE_CHANNEL, "IO_THREAD"),
         )
         try:
-            for _ in polling(RESPONSE_TIMEOUT, _POLL_INTERVAL):
+            for _ in polling(timeout, _POLL_INTERVAL):
                 for probe in read_channels(self._server, probe=True):
                     if probe.receiver_error.code:
                         return probe.receiver_error.code not in CONNECTION_ERRORS

@@ -37,6 +37,7 @@ from kingbus_node.util.addresses import Address
 
 USER: Final = "kingbus"
 ADMIN_USER: Final = "kingbus_admin"
+CRASHED_AFTER: Final = "1s"
 _ADMIN_FILES: Final = {"admin_user_file": "admin.user", "admin_password_file": "admin.password"}
 
 
@@ -60,6 +61,7 @@ def plan_configuration(
     """Create or extend the configuration for the source `server`. `taken`: the server ids that are in use.
     `knows_rejoin`: no node is of a release that would reject ``source.failover.rejoin``.
     """
+    has_nodes = files.exists and (bool(files.hosts) or read_user(files.config.source) in server.readers())
     if not files.exists:
         reading, serving = check.cluster_server_ids(taken)
         source: Document = {"endpoints": [str(request.source)], "user": request.user or USER}
@@ -103,6 +105,8 @@ def plan_configuration(
                 failover.pop("rejoin", None)
             elif rejoin:
                 failover["rejoin"] = rejoin
+            if is_off and not has_nodes:  # a node of an earlier release would reject the key
+                failover.setdefault("crashed_after", CRASHED_AFTER)
             if is_off and not failover.get("admin_user_file"):
                 failover |= _ADMIN_FILES
 

@@ -1,0 +1,38 @@
+"""Tells a server's crash from its shutdown, by the way in which one session ends.
+
+A server that shuts down ends each session in order, so the client gets a reply or a TCP FIN. When a process dies, the
+kernel closes its sockets, and resets those that have unread data (RFC 2525, section 2.17). So this session keeps the
+server busy with a sleep, while one byte waits in its socket. A reset of it means a crash.
+
+Nothing else shows the difference on both flavors: MariaDB closes its port, its sessions and its dumps within two
+milliseconds of a shutdown, and sends no message. A proxy hides the reset, and then every crash looks like a shutdown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.client.connection import brief_connection
+from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT, admin_settings
+from kingbus_node.dbserver.reserved_connection import check_room
+from kingbus_node.util.addresses import Address
+
+_SLEEP: Final = 5
+"""Seconds. Short enough not to pass for a stuck query. Between two sleeps, a crash looks like a shutdown."""
+WATCH_STATEMENT: Final = f"DO /* kingbus: watching for a crash */ SLEEP({_SLEEP})"
+
+
+def await_crash(endpoint: Address, settings: SourceSettings, keep_waiting: Callable[[], bool]) -> None:
+    """Return once the server's process has died. Raises ServerError if the session ends in any other way, and Stopped
+    soon after `keep_waiting` has returned False.
+    """
+    with brief_connection(endpoint, admin_settings(settings), RESPONSE_TIMEOUT) as connection:
+        check_room(connection)
+        connection.query(f"SET SESSION long_query_time = {100 * _SLEEP}")  # keeps it out of the slow query log
+        if connection.dialect.is_mariadb:
+            connection.query("SET SESSION max_statement_time = 0")
+        connection.set_timeout(_SLEEP + RESPONSE_TIMEOUT)
+        while not connection.is_reset_during(WATCH_STATEMENT, keep_waiting):
+            pass
