@@ -1,4 +1,4 @@
-"""``kingbus candidates``: adds a failover candidate to a running cluster, retires one, or compares them all."""
+"""``kingbus candidates``: adds a failover candidate to a cluster, tunes or retires one, or compares them all."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _dry_run_option: Final = click.option(
 
 @click.group()
 def candidates() -> None:
-    """Add, verify and retire failover candidates: the replicas that can replace the source.
+    """Add, tune, verify and retire failover candidates: the replicas that can replace the source.
 
     To list them, run `kingbus source primary`.
     """
@@ -123,6 +123,32 @@ def _describe_addition(server: Address, result: AddCandidateResult) -> Iterator[
     if result.takes_reads:
         yield f"{server} takes reads, and is never promoted."
     yield from result.work_left
+
+
+@candidates.command("tune")
+@click.argument("server", metavar="HOST:PORT", type=ServerAddress())
+@defaults_file_option
+@_dry_run_option
+@output_option
+@with_client
+@with_job
+def tune_candidate(job: JobOptions, server: Address, form: Format) -> None:
+    """Set up parallel apply on a candidate or read replica, so that it keeps pace with a busy source.
+
+    Use it for a server that an earlier release has set up. If the server applies transactions one at a time, or with up
+    to four workers on MySQL, it gets more, even if you chose that number. They commit in the source's order. A running
+    applier is restarted, and the server is not. The source is set up too, as far as it has the default settings.
+
+    On MariaDB, add the printed lines to my.cnf. `kingbus failover off` restores the earlier values.
+    """
+    with needs_node_extra():
+        from kingbus_node.jobs.changes.candidates import tune
+    with job.running(server) as context:
+        changed = tune.tune_candidate(context, tune.TuneRequest(server)).changed
+        settings = ", ".join(f"{name} = {value}" for name, value in changed.items())
+        line = f"{server} now has {settings}." if changed else f"{server} keeps its settings for parallel apply."
+        fields = {"server": str(server), "action": "tuned" if changed else "unchanged", "settings": dict(changed)}
+        print_outcome(fields, [] if job.dry_run else [line], form, dry_run=job.dry_run)
 
 
 @candidates.command("verify")

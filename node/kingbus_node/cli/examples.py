@@ -28,6 +28,7 @@ kingbus binlogs search --table shop.orders --type delete --time 2h
 kingbus binlogs undo 3e11fa47-71ca-11e1-9e33-c80aa9429562:9104 --defaults-file dba.cnf
 kingbus candidates add db3:3306
 kingbus candidates retire db1:3306
+kingbus candidates tune db2:3306
 kingbus candidates verify
 kingbus certs 10.0.0.1 10.0.0.2 10.0.0.3 --to certs
 kingbus completion bash

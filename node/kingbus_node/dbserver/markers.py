@@ -17,6 +17,8 @@ from kingbus_node.util.suggestions import suggest
 
 PROVISION_LOCK: Final = "kingbus_provision"
 """The named lock that a command holds while it changes a server with the DBA's account."""
+INSTALL_LOCK: Final = "kingbus.plugins"
+"""The named lock that a command holds while it installs a plugin."""
 JOURNAL_SCHEMA: Final = "kingbus_restore"
 """The database in which such a command records its work until it has finished."""
 RESTART_MARK: Final = "report_user"

@@ -13,76 +13,99 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from kingbus_node.dbserver.dialect import Dialect, new_variable
+from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.util.suggestions import suggest
 
 MYSQL_WORKERS: Final = 32
-MARIADB_THREADS: Final = 16
+MARIADB_THREADS: Final = 32
+MARIADB_QUEUE: Final = 1_000_000
+"""Bytes of events that may wait for each thread. By this number, Kingbus also recognizes its own setting."""
 
 WORKERS: Final = "replica_parallel_workers"
-THREADS: Final = "slave_parallel_threads"
+PARALLEL_TYPE: Final = "replica_parallel_type"
+COMMIT_ORDER: Final = "replica_preserve_commit_order"
 DEPENDENCY_TRACKING: Final = "binlog_transaction_dependency_tracking"
-_TYPE: Final = "replica_parallel_type"
-_COMMIT_ORDER: Final = "replica_preserve_commit_order"
+THREADS: Final = "slave_parallel_threads"
+QUEUE: Final = "slave_parallel_max_queued"
 _MODE: Final = "slave_parallel_mode"
 _WRITE_SETS: Final = "transaction_write_set_extraction"
-PARALLEL_VARIABLES: Final = (WORKERS, THREADS, DEPENDENCY_TRACKING, _TYPE, _COMMIT_ORDER, _MODE, _WRITE_SETS)
+PARALLEL_VARIABLES: Final = (
+    *(WORKERS, PARALLEL_TYPE, COMMIT_ORDER, DEPENDENCY_TRACKING, _WRITE_SETS),
+    *(THREADS, QUEUE, _MODE),
+)
 """The variables that the functions here read. No server has them all."""
 
+_FEW_WORKERS: Final = 4  # MySQL's default
 
-class _Setting(NamedTuple):
+
+class Setting(NamedTuple):
+    """The values of one variable, as SHOW VARIABLES prints them."""
+
     default: str
     wanted: str
 
 
-def parallel_settings(dialect: Dialect, variables: Variables, chosen: Collection[str] = ()) -> dict[str, str]:
-    """Return the changes that make a server apply in parallel, by its own names and as SHOW VARIABLES prints values.
-
-    Only a variable that has its default is changed, and not if it is among those that the DBA has `chosen`. The number
-    of workers stays if one of the DBA's values would let them commit out of order, or would leave them idle.
-    """
-    kept = {new_variable(name) for name in chosen}
-    changes = {
-        name: setting.wanted
-        for name, setting in _settings(dialect).items()
-        if variables.get(name) == setting.default and new_variable(name) not in kept
+def known_settings(dialect: Dialect) -> dict[str, Setting]:
+    """Return the variables that Kingbus may change, in the order in which to set them. A release may lack some."""
+    if dialect.is_mariadb:  # every slave_parallel_mode commits in order, and the default suits most loads
+        return {THREADS: Setting("0", str(MARIADB_THREADS)), QUEUE: Setting("131072", str(MARIADB_QUEUE))}
+    has_new_defaults = dialect.keeps_commit_order
+    return {
+        PARALLEL_TYPE: Setting("LOGICAL_CLOCK" if has_new_defaults else "DATABASE", "LOGICAL_CLOCK"),
+        COMMIT_ORDER: Setting("ON" if has_new_defaults else "OFF", "ON"),
+        WORKERS: Setting("4" if has_new_defaults else "0", str(MYSQL_WORKERS)),
+        # By commit order, a replica runs together only what has committed together. Write sets also help with a single
+        # client. MySQL 8.4 always uses them, and lacks the variable.
+        DEPENDENCY_TRACKING: Setting("COMMIT_ORDER", "WRITESET"),
     }
-    if variables.get(_WRITE_SETS) == "OFF":  # the server would refuse
-        changes.pop(DEPENDENCY_TRACKING, None)
-    planned = variables.updated(changes)
-    if not _is_ordered(dialect, planned) or _count_workers(dialect, planned) <= 1:
-        changes = {name: value for name, value in changes.items() if name == DEPENDENCY_TRACKING}
-    return {variables.own_name(name): value for name, value in changes.items()}
 
 
 def default_settings(dialect: Dialect, variables: Variables) -> dict[str, str]:
-    """Return the server's defaults for the variables that `parallel_settings` can change, by its own names."""
-    settings = _settings(dialect).items()
-    return {variables.own_name(name): setting.default for name, setting in settings if name in variables}
+    """Return the defaults of those `known_settings` that the server has."""
+    return {name: setting.default for name, setting in known_settings(dialect).items() if name in variables}
 
 
-def _settings(dialect: Dialect) -> dict[str, _Setting]:
-    if dialect.is_mariadb:  # each slave_parallel_mode commits in order, and the default is the fastest that is safe
-        return {THREADS: _Setting("0", str(MARIADB_THREADS))}
-    # By commit order, a replica runs together only what has committed together. Write sets also help a single client,
-    # and a replica of a replica. MySQL 8.4 always uses them, and lacks the variable.
-    tracking = {DEPENDENCY_TRACKING: _Setting("COMMIT_ORDER", "WRITESET")}
-    if dialect.keeps_commit_order:
-        return {WORKERS: _Setting("4", str(MYSQL_WORKERS)), **tracking}
-    return {  # the workers come last, so that an interrupted change leaves none that commit out of order
-        _TYPE: _Setting("DATABASE", "LOGICAL_CLOCK"),
-        _COMMIT_ORDER: _Setting("OFF", "ON"),
-        WORKERS: _Setting("0", str(MYSQL_WORKERS)),
-        **tracking,
+def parallel_settings(
+    dialect: Dialect, variables: Variables, chosen: Collection[str] = (), *, overrides: bool = False
+) -> dict[str, str]:
+    """Return the changes that make a server apply in parallel.
+
+    Only a variable that has its default is changed, and not if the DBA has `chosen` that value. The number of workers
+    stays if one of the DBA's values would let them commit out of order, or would leave them idle. With `overrides`, a
+    server with few workers gets more, even if that was the DBA's choice.
+    """
+    settings = {name: setting for name, setting in known_settings(dialect).items() if name in variables}
+    replaceable = {name for name in settings if variables[name] == settings[name].default and name not in chosen}
+    if overrides and has_few_workers(dialect, variables):
+        replaceable |= {THREADS} if dialect.is_mariadb else {PARALLEL_TYPE, COMMIT_ORDER, WORKERS}
+    if variables.get(_WRITE_SETS) == "OFF":  # the server would refuse
+        replaceable.discard(DEPENDENCY_TRACKING)
+    changes = {
+        name: setting.wanted
+        for name, setting in settings.items()
+        if name in replaceable and variables[name] != setting.wanted
     }
+    if _needs_applier_changes(dialect, variables.updated(changes), changes):
+        return changes
+    return {name: value for name, value in changes.items() if name == DEPENDENCY_TRACKING}
 
 
-def _is_ordered(dialect: Dialect, variables: Variables) -> bool:
-    """Return whether workers would share the transactions of a database, and commit them in order."""
+def _needs_applier_changes(dialect: Dialect, planned: Variables, changes: Collection[str]) -> bool:
+    """Return whether the changes lead to workers that share the transactions of a database, and commit in order."""
     if dialect.is_mariadb:
-        return variables.get(_MODE) in ("optimistic", "aggressive", "conservative", "minimal")
-    return variables.get(_TYPE, "LOGICAL_CLOCK") == "LOGICAL_CLOCK" and variables.get(_COMMIT_ORDER) == "ON"
+        return THREADS in changes and planned[_MODE] != "none"
+    is_ordered = planned.get(PARALLEL_TYPE, "LOGICAL_CLOCK") == "LOGICAL_CLOCK" and planned.get(COMMIT_ORDER) == "ON"
+    return is_ordered and int(planned[WORKERS]) > 1
 
 
-def _count_workers(dialect: Dialect, variables: Variables) -> int:
-    return int(variables[THREADS if dialect.is_mariadb else WORKERS])
+def has_few_workers(dialect: Dialect, variables: Variables) -> bool:
+    """Return whether the server applies serially or with MySQL's small default, and more workers would change that."""
+    if dialect.is_mariadb:
+        return variables.get(THREADS) == "0" and variables[_MODE] != "none"
+    return WORKERS in variables and int(variables[WORKERS]) <= _FEW_WORKERS
+
+
+def describe_few_workers(server: object) -> str:
+    """Return the phrase that follows the address of a replica that lags, and `has_few_workers`."""
+    return f"has too few applier threads to keep pace with a busy source: run {suggest('candidates tune', server)}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Final
 
@@ -11,12 +12,13 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dialect import Dialect
-from kingbus_node.dbserver.errors import QueryError
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
 from kingbus_node.dbserver.managed.privileged_clients import FencePassed
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
+from kingbus_node.dbserver.parallel_change import plan_set_up
 from kingbus_node.failover.dry_run import recorded_statements
 from kingbus_node.failover.history import close_rejoin
 from kingbus_node.failover.logins import stale_login
@@ -30,6 +32,8 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.util import runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
+
+logger = logging.getLogger(__name__)
 
 _MIN_WATCH: Final = 0.3
 """Seconds for which a new replica is watched at least: it counts as connected before a node accepts its position."""
@@ -157,12 +161,29 @@ def _start_replica(
         raise CommandRejected(text) from error
     if status.semi_sync.is_enabled:
         server.disable_semi_sync(topology.deadline())
+    if seen.is_managed:
+        _set_up_parallel_apply(topology, endpoint, server)
     if upstream is not None:
         server.replicate(*upstream, topology.deadline)
     await_connected(topology, server)
     seen, status = topology.observe_again(leader_term, endpoint, server)
     if seen.is_stranded(endpoint, status):
         repoint(topology, leader_term, endpoint, server, urgent=True)
+
+
+def _set_up_parallel_apply(topology: Topology, endpoint: Address, server: ManagedServer) -> None:
+    """Change the settings that the DBA has left at their default. The rejoin goes on if the server refuses."""
+    try:
+        change = plan_set_up(server.queries)
+        if not change.statements:
+            return
+        change.run(server.queries, lambda *statements: server.execute(topology.deadline(), *statements))
+    except (QueryError, Refused) as error:
+        logger.warning("cannot set up parallel apply on %s: %s", endpoint, error)
+        return
+    settings = ", ".join(f"{name} = {value}" for name, value in change.values.items())
+    advice = "" if server.dialect.has_set_persist else ". To keep that after a restart, add it to my.cnf"
+    logger.info("set up parallel apply on %s: %s%s", endpoint, settings, advice)
 
 
 def _fence_former_source(topology: Topology, endpoint: Address, server: ManagedServer) -> None:

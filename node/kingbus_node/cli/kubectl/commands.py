@@ -17,6 +17,7 @@ commands:
   backup create           * back up a server into the archive; also: verify, prune, delete, and `archive verify`
   restore --into HOST     * restore a server, or with --table some tables
   candidates add HOST:PORT  make a server a failover candidate, and update the BinlogCluster; also: retire
+  candidates tune HOST      set up parallel apply on a candidate, so that it keeps pace with the source
   candidates verify       * compare each candidate's data with the source's, and mark those that differ
   failover off              turn failover off, and update the BinlogCluster
   failover status           an alias of `source primary`; also: promote, drain, rejoin
@@ -80,6 +81,7 @@ _COMMANDS: Final[Mapping[str, Needs]] = {
     "binlogs undo": Needs(undoes=True),
     "candidates add": Needs(spec=True, node=True, fills=True),
     "candidates retire": Needs(spec=True),
+    "candidates tune": Needs(),
     "candidates verify": Needs(job=True),
     "failover": Needs(spec=True),
     "passwords": Needs(spec=True),

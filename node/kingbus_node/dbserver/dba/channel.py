@@ -21,7 +21,7 @@ NAME: Final = "kingbus_restore"
 
 IGNORED_PATTERNS: Final = "Wild_Ignore_Table"
 
-_STOP_TIMEOUT: Final = 3600.0  # the applier first finishes or rolls back its transaction
+STOP_TIMEOUT: Final = 3600.0  # the applier first finishes or rolls back its transaction
 
 
 class ReplicaChannel:
@@ -83,7 +83,7 @@ class ReplicaChannel:
         """Make the running channel of a MySQL server continue after its GTIDs. A kill cannot leave it stopped."""
         dialect, name = self._session.dialect, self._name
         change = dialect.change_source({"AUTO_POSITION": 1}, name)
-        self._session.run(dialect.stop_replica(name), change, dialect.start_replica(name), timeout=_STOP_TIMEOUT)
+        self._session.run(dialect.stop_replica(name), change, dialect.start_replica(name), timeout=STOP_TIMEOUT)
 
     def filters(self) -> dict[str, str]:
         """Return the filters that the channel has got from the server's options."""
@@ -128,7 +128,7 @@ class ReplicaChannel:
 
     def stop(self) -> None:
         if self.status() is not None:
-            self._session.run(self._session.dialect.stop_replica(self._name), timeout=_STOP_TIMEOUT)
+            self._session.run(self._session.dialect.stop_replica(self._name), timeout=STOP_TIMEOUT)
 
     def remove(self) -> None:
         """Stop and delete the channel, with its relay logs and temporary tables."""
@@ -153,7 +153,7 @@ def remove_channels(session: DbaSession) -> None:
     deletions = [dialect.delete_channel()]
     if dialect.is_mariadb:  # it deletes one channel at a time
         deletions += [dialect.delete_channel(one.name) for one in read_channels(session) if one.name]
-    session.run(f"STOP {dialect.all_channels}", *deletions, timeout=_STOP_TIMEOUT)
+    session.run(f"STOP {dialect.all_channels}", *deletions, timeout=STOP_TIMEOUT)
 
 
 def channel_users(session: DbaSession, source: str) -> list[str]:

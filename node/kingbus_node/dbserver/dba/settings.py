@@ -10,7 +10,9 @@ from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.facts.variables import Variables
+from kingbus_node.dbserver.parallel_apply import THREADS, WORKERS
 from kingbus_node.store.source_variables import SourceVariables
 
 Settings = dict[str, str]
@@ -107,7 +109,16 @@ def working_settings(
         wanted |= {"replica_parallel_type": "LOGICAL_CLOCK", "replica_preserve_commit_order": "ON"}
     else:
         wanted["replica_pending_jobs_size_max"] = _GIB
-    return _changes(variables, wanted)
+    changes = _changes(variables, wanted)
+    return changes | _signature(session, variables) if workers in changes else changes
+
+
+def _signature(session: DbaSession, variables: Variables) -> Settings:
+    """Return the change after which workers that were changed back do not count as chosen: see `chosen_settings`."""
+    if not session.dialect.can_be_managed or not read_chosen(session).isdisjoint((WORKERS, THREADS)):
+        return {}
+    name = signature_variable(session.dialect)
+    return {name: str(2 * int(variables[name]))}  # both limit how much is queued for the workers
 
 
 def check_fixed_settings(session: DbaSession, variables: Variables, source: SourceVariables | None, at: int) -> None:

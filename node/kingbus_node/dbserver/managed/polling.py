@@ -40,6 +40,7 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream, retries_briefly, upstream_of
 from kingbus_node.dbserver.managed.variable_origins import MODE_VARIABLES, OriginReader, Origins
 from kingbus_node.dbserver.markers import has_unfinished_work, is_held_by_command, read_marks
+from kingbus_node.dbserver.parallel_apply import PARALLEL_VARIABLES, has_few_workers
 from kingbus_node.dbserver.queries import Queries
 
 BOOT_TIME: Final = (
@@ -57,6 +58,7 @@ _POLLED_VARIABLES: Final = (
     *MODE_VARIABLES,
     *SEMI_SYNC_VARIABLES,
     *JUDGED_VARIABLES,
+    *PARALLEL_VARIABLES,
 )
 
 
@@ -112,6 +114,7 @@ def poll_server(
         ignores_errors=bool(unsafe_applier_settings(variables)),
         has_lossy_flush=variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH,
         syncs_binlog=variables.get("sync_binlog") == "1",
+        has_few_workers=has_few_workers(dialect, variables),
         repeated_gtid=repeat_reader.read(server, boot, gtids) if may_repeat else "",
         quick_skip=skip_reader.read(server, status, replicating, gtids) if is_routine else "",
         prepared_xa=_prepared_xa(server) if channels and access.is_fenced and not dialect.is_mariadb else None,

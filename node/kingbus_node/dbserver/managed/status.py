@@ -76,6 +76,7 @@ class PolledServer:
     stopping: str  # why a STOP REPLICA from Kingbus is waiting; empty if none is running
     databases: DatabaseList | None = None  # read before `gtids`; None if they cannot all be listed
     quick_skip: str = ""  # see `SkipReader.read`. Only the routine polls have it
+    has_few_workers: bool = False  # see `parallel_apply.has_few_workers`
 
     @property
     def commits_waiting(self) -> bool:

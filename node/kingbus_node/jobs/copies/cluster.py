@@ -53,6 +53,7 @@ class ClusterView:
     read_state: Callable[[], LogState]
     filtered_users: Collection[str]
     api: AdminClient | None  # the leader's own rewind has none
+    managed: Collection[str] = ()  # the addresses of the source, the candidates and the read replicas
 
     @property
     def client(self) -> AdminClient:
@@ -85,6 +86,9 @@ class ClusterView:
     def source_identity(self) -> ServerIdentity:
         source = self.state.metadata.source
         return ServerIdentity(source.server_id, source.server_uuid.lower())
+
+    def manages(self, server: Address) -> bool:
+        return self.has_failover and str(server) in self.managed
 
     def was_source(self, identity: ServerIdentity) -> bool:
         return identity.key in (known.identity for known in self.state.metadata.known_sources.values())
@@ -201,6 +205,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
                 read_state=lambda: log_state(client.serving()),
                 filtered_users=serving.filtered_users,
                 api=client,
+                managed=[one.server for one in status.servers],
             )
         if status.source.state in ("refused", "stopped"):
             break

@@ -25,11 +25,11 @@ from kingbus_node.dbserver.dba.settings import Settings, run_while_read_only
 from kingbus_node.dbserver.dialect import quote, quote_name
 from kingbus_node.dbserver.errors import Disconnected, QueryError, Refused
 from kingbus_node.dbserver.facts.variables import read_persisted
+from kingbus_node.dbserver.markers import INSTALL_LOCK
 
 RECORD_VARIABLE: Final = "report_password"
 """The persisted variable that holds the record: `RECORD_PREFIX` and a JSON object. Only a restart applies it."""
 RECORD_PREFIX: Final = "kingbus settings "
-INSTALL_LOCK: Final = "kingbus.plugins"
 
 _MAX_RECORD: Final = 1024  # performance_schema.persisted_variables cuts longer values
 _LOCK_WAIT: Final = 5  # seconds

@@ -15,6 +15,7 @@ from kingbus_node.dbserver.comparison.compare import has_reached
 from kingbus_node.dbserver.dba.channel import ReplicaChannel, remove_channels
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.grant_tables import FLUSH_PRIVILEGES, activate_accounts
+from kingbus_node.dbserver.dba.parallel_setup import set_up_parallel_apply
 from kingbus_node.dbserver.dba.position import anonymous_binlog, read_position
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import (
@@ -90,6 +91,7 @@ class NewReplica:
             if filtered := cluster.find_filtered(session):
                 remedy = "To make it a full replica, empty it first"
                 raise OperationError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
+            self._set_up_applier()
             self.lag = catch_up(session, cluster)
             for mark in read_marks(session):
                 self._observer.note(
@@ -98,7 +100,9 @@ class NewReplica:
             return None
         plan = self._fill(Command.ADD, lambda: None)
         with self._final_accounts():
-            attach(session, cluster, account, self._start_position(plan))
+            start = self._start_position(plan)
+            self._set_up_applier()
+            attach(session, cluster, account, start)
             self.lag = catch_up(session, cluster)
             if plan.record.keeps_data:
                 self._observer.step(f"Compare {session.address} with {cluster.source}")
@@ -118,6 +122,11 @@ class NewReplica:
                 "differ from the source's."
             )
         return report
+
+    def _set_up_applier(self) -> None:
+        """Let a managed server keep pace. Any other keeps its settings, since `failover off` would not find it."""
+        if self._cluster.manages(self._session.address):
+            set_up_parallel_apply(self._session)
 
     def rebuild(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
         """Replace a server's data, and return its GTIDs, unless this is a dry run. `before_changes` is called once all

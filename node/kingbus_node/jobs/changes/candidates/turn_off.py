@@ -14,6 +14,7 @@ from typing import Final
 
 from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.parallel_setup import restore_parallel_apply
 from kingbus_node.dbserver.dba.position import read_position
 from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession, first_login
@@ -95,10 +96,12 @@ class _TurningOff:
             # A MariaDB shows no sign that outlasts the nodes' settings.
             is_due = is_on or self._has_leftovers(session) or not session.dialect.has_set_persist
             left = list(self._restore_source(session, was_on=was_on)) if is_due else []
+            restore_parallel_apply(session)
             waits = session.after_changes(lambda: read_semi_sync(session).is_enabled, assumed=False)
         for server, other in sessions.items():
             with naming(server):
                 left += self._restore_other(other)
+                restore_parallel_apply(other)
         self._forget(list(away), keeps_semi_sync=waits)
         if was_on:
             self._observer.note(_DRAIN_HOOK)

@@ -6,7 +6,7 @@ It is written before failover changes anything. A restart would restore most of 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +14,7 @@ from kingbus_node.dbserver.dba.settings import literal
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.facts.variables import read_persisted, read_variables
 from kingbus_node.dbserver.init_connect import UNFENCED_SQL
+from kingbus_node.dbserver.parallel_change import restoring_script
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.jobs.changes.prepare.server_plan import ServerPlan
 from kingbus_node.util.addresses import Address
@@ -22,6 +23,9 @@ _TUNED: Final = ("innodb_flush_log_at_trx_commit", "sync_binlog", "slave_net_tim
 """Settings that `prepare` changes only for failover. The binlog, GTIDs and server_id stay: replicas rely on them."""
 _ENDLESS: Final = 2**32 - 1  # milliseconds; MariaDB's maximum is higher
 _IS_WRITABLE: Final = "CONCAT(@@GLOBAL.read_only) IN ('0', 'OFF')"  # a number, or a word since MariaDB 12.0
+_PARALLEL_APPLY: Final = (
+    "-- Parallel apply. `kingbus failover off` skips the rest, and keeps what you have changed since."
+)
 
 
 def file_name(address: Address) -> str:
@@ -31,12 +35,20 @@ def file_name(address: Address) -> str:
 def script(server: ServerPlan) -> bytes:
     """Return the script for a server whose settings are planned, but not changed yet. Raises ServerError."""
     header = f"-- The settings of {server.address} before failover. See docs/tasks/turn-failover-off.md.\n"
-    return (header + "".join(f"{statement};\n" for statement in _statements(server))).encode()
+    text = header + _as_lines(_statements(server))
+    if parallel := restoring_script(server.dialect, server.parallel.originals):
+        text += f"{_PARALLEL_APPLY}\n{_as_lines(parallel)}"
+    return text.encode()
+
+
+def _as_lines(statements: Iterable[str]) -> str:
+    return "".join(f"{statement};\n" for statement in statements)
 
 
 def read_statements(path: Path) -> list[str]:
-    """Return the statements of a `script`. Raises OSError."""
-    lines = (line.strip() for line in path.read_text().splitlines())
+    """Return the statements of a `script`, except for those that `restore_parallel_apply` replaces. Raises OSError."""
+    text, _, _ = path.read_text().partition(_PARALLEL_APPLY)
+    lines = (line.strip() for line in text.splitlines())
     return [line.removesuffix(";") for line in lines if line and not line.startswith("--")]
 
 

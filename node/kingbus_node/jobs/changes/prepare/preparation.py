@@ -19,6 +19,7 @@ from kingbus_node.dbserver.client.connection import read_user
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.parallel_setup import note_option_lines, run_set_up, warning_on_refusal
 from kingbus_node.dbserver.dba.settings import change, run_while_read_only
 from kingbus_node.dbserver.facts.binlog_retention import Expiry, read_binlog_retention
 from kingbus_node.dbserver.facts.variables import read_variable
@@ -206,6 +207,9 @@ class _Preparation:
         self._check_source(reader)
         account_statements = [self._plan_account_statements(server, reader, admin) for server in self._servers]
         self._plan_keys(files, {one.address: check.public_key(one.session) for one in self._servers}, reader, admin)
+        for server in self._servers:
+            with naming(server.address):
+                server.plan_parallel_apply()
         self._plan_failover_off(admin)
         self._compare_session_defaults()
         self._describe_rewind(admin)
@@ -391,6 +395,9 @@ class _Preparation:
             self._observer.step(f"Install the semi-sync plugin on {server.address}")
             install_semi_sync(server.session)
         self._change_settings(server)
+        with warning_on_refusal(server.session):
+            run_set_up(server.session, server.parallel)
+            note_option_lines(server.session, server.parallel_lines)
 
     def _change_settings(self, server: ServerPlan) -> None:
         if server.persist:

@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus_node.dbserver import init_connect
 from kingbus_node.dbserver.dba.channel import ReplicaChannel
+from kingbus_node.dbserver.dba.parallel_setup import warning_on_refusal
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.facts.access import Access, read_init_connect
 from kingbus_node.dbserver.facts.group import Group, read_group, read_members
@@ -18,6 +19,7 @@ from kingbus_node.dbserver.facts.semi_sync import SEMI_SYNC
 from kingbus_node.dbserver.facts.sessions import read_binlog_readers, read_sessions
 from kingbus_node.dbserver.facts.variables import read_persisted, read_set_since_start, read_variables
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, LOSSY_FLUSH
+from kingbus_node.dbserver.parallel_change import ParallelChange, lacking_option_lines, plan_set_up
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
 _NET_TIMEOUT: Final = 10
@@ -32,7 +34,8 @@ class ServerPlan:
     in at present. `provider`: the provider that runs it, if that is a known one.
 
     `persist`: the settings to change now. `option_lines`: those that need my.cnf and a restart. `todo`: other work that
-    is left to the DBA, each to follow the server's name.
+    is left to the DBA, each to follow the server's name. `parallel`: the change that lets it keep pace, and
+    `parallel_lines`: the lines for my.cnf that keep that change, if the server needs no restart for other lines.
     """
 
     def __init__(self, session: DbaSession) -> None:
@@ -47,6 +50,8 @@ class ServerPlan:
         self.persist: dict[str, str] = {}
         self.option_lines: dict[str, str] = {}
         self.todo: list[str] = []
+        self.parallel = ParallelChange()
+        self.parallel_lines: dict[str, str] = {}
 
     @property
     def server_id(self) -> int:
@@ -103,6 +108,16 @@ class ServerPlan:
             self.option_lines["persisted_globals_load"] = "ON"
         if self.variables["sync_binlog"] != "1":
             self._change("sync_binlog", "1")
+
+    def plan_parallel_apply(self) -> None:
+        """Find the settings that let it keep pace. Call this last: they alone are no reason for a restart."""
+        with warning_on_refusal(self.session):
+            self.parallel = plan_set_up(self.session)
+            lines = lacking_option_lines(self.session, self.parallel)
+            if self.option_lines:
+                self.option_lines |= lines
+            else:
+                self.parallel_lines = lines
 
     def _failover_option_lines(self, admin: str) -> dict[str, str]:
         """Return the lines that MariaDB's my.cnf may lack. A value from SET GLOBAL does not count: a restart would undo

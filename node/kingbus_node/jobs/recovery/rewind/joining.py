@@ -9,6 +9,7 @@ from typing import Final
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.dba.databases import is_empty
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.parallel_setup import set_up_parallel_apply
 from kingbus_node.dbserver.dba.settings import change
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
@@ -116,6 +117,8 @@ class Joiner:
             progress = self._set_gtids(kept, progress)
         if self._needs_other_id(kept, progress):
             progress = self._change_server_id(progress)
+        if self._cluster.has_failover:
+            set_up_parallel_apply(session)
         self._attach()
         self.lag = catch_up(session, self._cluster)
         if progress.record.other_id and not session.can_persist:

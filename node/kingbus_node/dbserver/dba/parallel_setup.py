@@ -1,0 +1,59 @@
+"""The steps with which a command sets up parallel apply on a managed server, or takes that back.
+
+Functions raise ServerError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from functools import partial
+
+from kingbus_node.dbserver.dba.channel import STOP_TIMEOUT
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.parallel_change import ParallelChange, lacking_option_lines, plan_restoration, plan_set_up
+from kingbus_node.util.suggestions import suggest
+
+
+def set_up_parallel_apply(session: DbaSession) -> None:
+    """Change the settings that the DBA has left at their default, and name the lines that my.cnf needs for them."""
+    with warning_on_refusal(session):
+        change = plan_set_up(session)
+        lines = lacking_option_lines(session, change)
+        run_set_up(session, change)
+        note_option_lines(session, lines)
+
+
+@contextlib.contextmanager
+def warning_on_refusal(session: DbaSession) -> Iterator[None]:
+    """Let the command go on if the server refuses the set-up: it replicates correctly without, only more slowly."""
+    try:
+        yield
+    except (QueryError, Refused) as error:
+        session.observer.note_once(
+            f"Warning: parallel apply was not set up on {session.address}: {str(error).rstrip('.')}. It may fall "
+            f"behind a busy source. Remove the cause, and run {suggest('candidates tune', session.address)}."
+        )
+
+
+def run_set_up(session: DbaSession, change: ParallelChange) -> None:
+    if change.statements:
+        session.observer.step(f"Set up parallel apply on {session.address}")
+        change.run(session, partial(session.run, timeout=STOP_TIMEOUT))
+
+
+def note_option_lines(session: DbaSession, lines: Mapping[str, str]) -> None:
+    if lines:
+        settings = " and ".join(f"{name} = {value}" for name, value in lines.items())
+        session.observer.note_once(
+            f"To keep parallel apply after a restart, {session.address} needs {settings} in my.cnf."
+        )
+
+
+def restore_parallel_apply(session: DbaSession) -> None:
+    """Give the server the values back that Kingbus has replaced, if it still has Kingbus's."""
+    change = plan_restoration(session)
+    if change.statements:
+        session.observer.step(f"Give {session.address} its own settings for parallel apply back")
+        change.run(session, partial(session.run, timeout=STOP_TIMEOUT))

@@ -1,0 +1,214 @@
+"""Plans the statements that set up parallel apply on a server, or take that back, and runs them.
+
+The server itself tells what Kingbus has changed, so any command can take it back, from any machine. MySQL has a record
+in a persisted variable, such as ``kingbus-replaced workers=0* tracking``. A bare word is a variable that had been left
+at its default. Otherwise the DBA's value follows, with a star if it was persisted. MariaDB can persist nothing, and is
+recognized by `MARIADB_QUEUE`.
+
+Functions raise ServerError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from kingbus_node.dbserver.dialect import Dialect, quote
+from kingbus_node.dbserver.errors import QueryError, Refused
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.chosen_settings import read_chosen, signature_variable
+from kingbus_node.dbserver.facts.variables import Variables, read_persisted, read_set_since_start, read_variables
+from kingbus_node.dbserver.markers import RESTART_MARK
+from kingbus_node.dbserver.parallel_apply import (
+    COMMIT_ORDER,
+    DEPENDENCY_TRACKING,
+    PARALLEL_TYPE,
+    PARALLEL_VARIABLES,
+    THREADS,
+    WORKERS,
+    default_settings,
+    known_settings,
+    parallel_settings,
+)
+from kingbus_node.dbserver.queries import Queries
+
+RECORD_VARIABLE: Final = RESTART_MARK
+"""A clone borrows this variable, and gives it back. A replica cannot register if it is longer than 96 bytes."""
+RECORD_PREFIX: Final = "kingbus-replaced"
+RECORD_WORDS: Final = {
+    PARALLEL_TYPE: "type",
+    COMMIT_ORDER: "order",
+    WORKERS: "workers",
+    DEPENDENCY_TRACKING: "tracking",
+}
+
+
+class Original(NamedTuple):
+    """The value of a variable before Kingbus changed it."""
+
+    value: str
+    is_chosen: bool = False
+    is_persisted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ParallelChange:
+    """New `values` for variables, and the statements that set them. `originals` has the values that they replace."""
+
+    values: Mapping[str, str] = field(default_factory=dict)
+    statements: Sequence[str] = ()
+    originals: Mapping[str, Original] = field(default_factory=dict)
+
+    def run(self, server: Queries, execute: Callable[..., None]) -> None:
+        """Make the change, and restart the appliers that are running, because they read their settings only then.
+
+        `execute` runs statements as one batch, which the server finishes by itself, so a kill leaves no applier
+        stopped. The receivers go on, and the server keeps its relay logs and its temporary tables.
+        """
+        dialect = server.dialect
+        concerns_appliers = any(name != DEPENDENCY_TRACKING for name in self.values)
+        running = [one.name for one in read_channels(server) if one.applying and concerns_appliers]
+        if running and _has_until_condition(server):
+            raise Refused("its applier was started with UNTIL, which a restart of the applier would forget")
+        stops = [dialect.stop_replica(name, "SQL_THREAD") for name in running]
+        starts = [dialect.start_replica(name, "SQL_THREAD") for name in running]
+        try:
+            execute(*stops, *self.statements, *starts)
+        except (QueryError, Refused):
+            for start in starts:
+                with contextlib.suppress(QueryError, Refused):
+                    execute(start)
+            raise
+
+
+def plan_set_up(server: Queries, *, overrides: bool = False) -> ParallelChange:
+    """Return the change that a server lacks, which may be empty. For `overrides`, see `parallel_settings`."""
+    dialect = server.dialect
+    variables = read_variables(server, (*PARALLEL_VARIABLES, RECORD_VARIABLE))
+    if not parallel_settings(dialect, variables, overrides=overrides):
+        return ParallelChange()
+    chosen = read_chosen(server)
+    values = parallel_settings(dialect, variables, chosen, overrides=overrides)
+    persisted = read_persisted(server)
+    originals = {name: Original(variables[name], name in chosen, name in persisted) for name in values}
+    scope = "PERSIST" if dialect.has_set_persist else "GLOBAL"
+    statements = [_set(scope, name, value) for name, value in values.items()]
+    if values and dialect.has_set_persist and _may_record(variables, persisted):
+        record = _encode_record(_decode_record(dialect, persisted) | originals)
+        statements.insert(0, _set("PERSIST_ONLY", RECORD_VARIABLE, record))
+    return ParallelChange(values, statements, originals)
+
+
+def plan_restoration(server: Queries) -> ParallelChange:
+    """Return the change that takes `plan_set_up` back, except for the variables that the DBA has changed since."""
+    dialect = server.dialect
+    variables = read_variables(server, PARALLEL_VARIABLES)
+    settings = known_settings(dialect)
+    if dialect.is_mariadb:
+        if not _has_own_threads(dialect, variables):
+            return ParallelChange()
+        defaults = default_settings(dialect, variables)
+        return ParallelChange(defaults, [_set("GLOBAL", name, value) for name, value in defaults.items()])
+    persisted = read_persisted(server)
+    if not (record := _decode_record(dialect, persisted)):
+        return ParallelChange()
+    originals = {
+        name: original
+        for name, original in record.items()
+        if variables.get(name) == persisted.get(name) == settings[name].wanted
+    }
+    if WORKERS not in originals and int(variables[WORKERS]) > 1:  # the DBA's workers must not lose their order
+        originals.pop(PARALLEL_TYPE, None)
+        originals.pop(COMMIT_ORDER, None)
+    values = {name: original.value for name, original in originals.items()}
+    return ParallelChange(values, [*_restore_running(dialect, originals), *_restore_persisted(originals)])
+
+
+def restoring_script(dialect: Dialect, originals: Mapping[str, Original]) -> list[str]:
+    """Return the statements with which a DBA can take a planned set-up back later, whether replication runs or not."""
+    if not originals:
+        return []
+    if not dialect.is_mariadb:  # only a stopped applier could take the other two, so they wait for a restart
+        at_once = {name: original for name, original in originals.items() if name in (WORKERS, DEPENDENCY_TRACKING)}
+        return [*_restore_running(dialect, at_once), *_restore_persisted(originals)]
+    return [
+        "SET @applying = (SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND = 'Slave_SQL')",
+        "EXECUTE IMMEDIATE IF(@applying, 'STOP SLAVE SQL_THREAD', 'DO 0')",
+        *(_set("GLOBAL", name, original.value) for name, original in originals.items()),
+        "EXECUTE IMMEDIATE IF(@applying, 'START SLAVE SQL_THREAD', 'DO 0')",
+    ]
+
+
+def lacking_option_lines(server: Queries, change: ParallelChange) -> dict[str, str]:
+    """Return the lines that MariaDB's my.cnf needs to keep this `change`, or an earlier one, across a restart."""
+    dialect = server.dialect
+    if not dialect.is_mariadb:
+        return {}
+    if change.values:
+        return dict(change.values)
+    if _has_own_threads(dialect, read_variables(server, PARALLEL_VARIABLES)) and THREADS in read_set_since_start(
+        server
+    ):
+        return {name: setting.wanted for name, setting in known_settings(dialect).items()}
+    return {}
+
+
+def _has_own_threads(dialect: Dialect, variables: Variables) -> bool:
+    return all(variables[name] == setting.wanted for name, setting in known_settings(dialect).items())
+
+
+def _has_until_condition(server: Queries) -> bool:
+    return any(row.get("Until_Condition", "None") != "None" for row in server.table(server.dialect.show_channels))
+
+
+def _restore_running(dialect: Dialect, originals: Mapping[str, Original]) -> list[str]:
+    """Return the statements that give MySQL's variables their values back. The signature covers those before it."""
+    defaults = [_set("GLOBAL", name, one.value) for name, one in originals.items() if not one.is_chosen]
+    chosen = [_set("GLOBAL", name, one.value) for name, one in originals.items() if one.is_chosen]
+    signature = signature_variable(dialect)
+    if defaults:
+        defaults.append(f"SET GLOBAL {signature} = @@GLOBAL.{signature}")
+    return [*defaults, *chosen]
+
+
+def _restore_persisted(originals: Mapping[str, Original]) -> list[str]:
+    statements = [
+        _set("PERSIST_ONLY", name, original.value) if original.is_persisted else f"RESET PERSIST IF EXISTS {name}"
+        for name, original in originals.items()
+    ]
+    return [*statements, f"RESET PERSIST IF EXISTS {RECORD_VARIABLE}"]
+
+
+def _may_record(variables: Variables, persisted: Variables) -> bool:
+    """Return whether the record would replace nothing of the DBA's, and no mark of a clone that is in progress."""
+    if RECORD_VARIABLE in persisted:
+        return persisted[RECORD_VARIABLE].startswith(RECORD_PREFIX)
+    running = variables[RECORD_VARIABLE]
+    return not running or running.startswith(("kingbus ", RECORD_PREFIX))  # such a value stays until a restart
+
+
+def _encode_record(originals: Mapping[str, Original]) -> str:
+    words = [RECORD_PREFIX]
+    for name, original in originals.items():
+        star = "*" if original.is_persisted else ""
+        words.append(f"{RECORD_WORDS[name]}={original.value}{star}" if original.is_chosen else RECORD_WORDS[name])
+    return " ".join(words)
+
+
+def _decode_record(dialect: Dialect, persisted: Variables) -> dict[str, Original]:
+    record = persisted.get(RECORD_VARIABLE, "")
+    if not record.startswith(RECORD_PREFIX):
+        return {}
+    originals = {}
+    for name, setting in known_settings(dialect).items():
+        if found := re.search(rf" {RECORD_WORDS[name]}(?:=(\w+)(\*)?)?", record):
+            value, star = found.groups()
+            originals[name] = Original(value or setting.default, is_chosen=bool(value), is_persisted=bool(star))
+    return originals
+
+
+def _set(scope: str, name: str, value: str) -> str:
+    return f"SET {scope} {name} = {value if value.isdigit() else quote(value)}"

@@ -1,0 +1,66 @@
+"""The job ``kingbus candidates tune``, which sets up parallel apply on a server that failover already manages."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from kingbus_node.dbserver.dba.errors import OperationError, Reason
+from kingbus_node.dbserver.dba.parallel_setup import note_option_lines, run_set_up, set_up_parallel_apply
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession, first_login
+from kingbus_node.dbserver.facts.identity import read_identity
+from kingbus_node.dbserver.parallel_change import lacking_option_lines, plan_set_up
+from kingbus_node.jobs.changes.prepare.sessions import naming
+from kingbus_node.jobs.context import JobContext
+from kingbus_node.jobs.copies.cluster import read_cluster
+from kingbus_node.jobs.copies.journal import unfinished_command
+from kingbus_node.util.addresses import Address
+
+
+@dataclass(frozen=True, slots=True)
+class TuneRequest:
+    server: Address
+
+
+@dataclass(frozen=True, slots=True)
+class TuneResult:
+    changed: Mapping[str, str]  # the new values of the named server's variables
+
+
+def tune_candidate(context: JobContext, request: TuneRequest) -> TuneResult:
+    """Give a server more workers, even if the DBA has chosen few. Raises OperationError, ServerError and AdminError.
+
+    The source is set up too, as far as it has its defaults: on MySQL 8.0, it decides what can be applied together.
+    """
+    cluster = read_cluster(context.client)
+    if not cluster.manages(request.server):
+        raise OperationError(
+            f"failover does not manage {request.server}. Name a server that `kingbus source primary` lists",
+            Reason.SETTINGS,
+        )
+    if context.client.primary().promotion is not None:
+        raise OperationError("the source is being replaced. Wait for that, and run this again", Reason.BUSY)
+    with _session(context, request.server) as session, _session(context, cluster.source) as source:
+        if command := unfinished_command(session):
+            raise OperationError(
+                f"`kingbus {command}` has not finished on {request.server}. Run that command again", Reason.UNFINISHED
+            )
+        with naming(request.server):
+            change = plan_set_up(session, overrides=True)
+            lines = lacking_option_lines(session, change)
+            run_set_up(session, change)
+            note_option_lines(session, lines)
+        with naming(cluster.source):
+            if request.server != cluster.source and read_identity(source).name == cluster.source_identity.name:
+                set_up_parallel_apply(source)
+    return TuneResult(change.values)
+
+
+@contextlib.contextmanager
+def _session(context: JobContext, server: Address) -> Iterator[DbaSession]:
+    with first_login():
+        session = DbaSession(context.login, server, context.observer, job=Job.PREPARE)
+    with contextlib.closing(session):
+        yield session

@@ -1,0 +1,182 @@
+"""Setting up parallel apply changes only defaults, takes effect on a running replica, and can be taken back."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.dba.login import Login
+from kingbus_node.dbserver.dba.observer import Observer
+from kingbus_node.dbserver.dba.parallel_setup import restore_parallel_apply, run_set_up, set_up_parallel_apply
+from kingbus_node.dbserver.dba.privileges import Job
+from kingbus_node.dbserver.dba.session import DbaSession
+from kingbus_node.dbserver.dba.settings import working_settings
+from kingbus_node.dbserver.facts.channels import read_channels
+from kingbus_node.dbserver.facts.chosen_settings import read_chosen
+from kingbus_node.dbserver.facts.variables import read_persisted, read_variables
+from kingbus_node.dbserver.markers import INSTALL_LOCK
+from kingbus_node.dbserver.parallel_apply import (
+    DEPENDENCY_TRACKING,
+    MARIADB_THREADS,
+    MYSQL_WORKERS,
+    PARALLEL_VARIABLES,
+    THREADS,
+    WORKERS,
+)
+from kingbus_node.dbserver.parallel_change import plan_set_up, restoring_script
+from kingbus_node.demo.servers.replication import Upstream, replicate
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.jobs.copies.fill import change_back
+from kingbus_node.util.addresses import Address
+
+MYSQL_RELEASES = ["mysql-8.0", *(pytest.param(name, marks=pytest.mark.long) for name in ("mysql-8.4", "mysql-9.7"))]
+RELEASES = [*MYSQL_RELEASES, "mariadb-10.11", pytest.param("mariadb-11.8", marks=pytest.mark.long)]
+
+
+class Notes(Observer):
+    def __init__(self):
+        super().__init__()
+        self.lines = []
+
+    def note(self, text):
+        self.lines.append(text)
+
+
+def log_in(server):
+    address = Address("127.0.0.1", server.port)
+    return closing(DbaSession(Login("root", b""), address, Notes(), job=Job.PREPARE))
+
+
+def workers_variable(server):
+    return THREADS if server.flavor is Flavor.MARIADB else WORKERS
+
+
+def wanted_workers(server):
+    return MARIADB_THREADS if server.flavor is Flavor.MARIADB else MYSQL_WORKERS
+
+
+def running_workers(server):
+    if server.flavor is Flavor.MARIADB:
+        return server.value("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND = 'Slave_worker'")
+    return server.value("SELECT COUNT(*) FROM performance_schema.replication_applier_status_by_worker")
+
+
+def settings(session):
+    return dict(read_variables(session, PARALLEL_VARIABLES)), dict(read_persisted(session))
+
+
+def await_rows(replica, count):
+    wait_until(lambda: replica.value("SELECT COUNT(*) FROM shop.orders") == count, 60, f"{count} rows")
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_parallel_apply_is_set_up_and_restored_on_a_running_replica(pool, release):
+    source, replica = pool.server(release), pool.server(release)
+    replicate(replica, Upstream(source.port))
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.orders (id INT PRIMARY KEY, body LONGBLOB)")
+    with log_in(replica) as session, closing(source.connect()) as application:
+        dialect, before = session.dialect, settings(session)
+        cursor = application.cursor()
+        cursor.execute("SET SESSION binlog_format = 'STATEMENT'")
+        cursor.execute("CREATE TEMPORARY TABLE shop.cart (id INT)")
+        cursor.execute("INSERT INTO shop.cart VALUES (1)")
+        cursor.execute("INSERT INTO shop.orders (id) SELECT id FROM shop.cart")
+        await_rows(replica, 1)
+        script = restoring_script(dialect, plan_set_up(session).originals)
+
+        set_up_parallel_apply(session)
+
+        found = partial(running_workers, replica)
+        wait_until(lambda: found() == wanted_workers(replica), 60, "the workers", found=found)
+        assert any("my.cnf" in line for line in session.observer.lines) == dialect.is_mariadb
+        assert session.variables().get(DEPENDENCY_TRACKING, "WRITESET") == "WRITESET"
+        assert not plan_set_up(session).statements
+        cursor.execute("INSERT INTO shop.orders (id) SELECT id + 1 FROM shop.cart")
+        await_rows(replica, 2)
+
+        restore_parallel_apply(session)
+
+        assert settings(session) == before
+        cursor.execute("INSERT INTO shop.orders (id) SELECT id + 2 FROM shop.cart")
+        await_rows(replica, 3)
+
+        # Neither the restoration nor the script counts as the DBA's choice, and a stopped applier stays stopped.
+        set_up_parallel_apply(session)
+        assert session.variables()[workers_variable(replica)] == str(wanted_workers(replica))
+        replica.sql(*script)
+        assert settings(session) == before
+        assert read_channels(session)[0].applying
+        replica.sql(dialect.stop_replica(thread="SQL_THREAD"))
+        set_up_parallel_apply(session)
+        assert session.variables()[workers_variable(replica)] == str(wanted_workers(replica))
+        (channel,) = read_channels(session)
+        assert (channel.receiving, channel.applying) == (True, False)
+
+        # Workers need no free connection, and take an event that is larger than their queue.
+        queue = "slave_parallel_max_queued" if dialect.is_mariadb else "replica_pending_jobs_size_max"
+        replica.sql(f"SET GLOBAL {queue} = 1024, GLOBAL max_connections = 10", dialect.start_replica())
+        source.sql("INSERT INTO shop.orders VALUES (4, REPEAT('x', 2000000))")
+        await_rows(replica, 4)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_default_that_was_set_explicitly_stays_but_not_one_that_a_restore_has_changed_back(pool, release):
+    server = pool.server(release)
+    name = workers_variable(server)
+    default = server.value(f"SELECT @@GLOBAL.{name}")
+
+    def restore(session):
+        variables = session.variables()
+        wanted = working_settings(session, variables, parallel=session.dialect.is_mariadb)
+        parallel = {name: value for name, value in wanted.items() if "parallel" in name or "checkpoint" in name}
+        assert parallel
+        server.sql(*(f"SET GLOBAL {name} = {value}" for name, value in parallel.items()))
+        change_back(session, {name: variables[name] for name in parallel}, ())
+
+    with log_in(server) as session:
+        restore(session)
+        assert name in plan_set_up(session).values
+
+    server.stop()
+    server.options = {**server.options, "slave-parallel-workers" if "9." not in release else name: default}
+    server.start()
+    with log_in(server) as session:
+        assert read_chosen(session) == {name}
+        restore(session)
+        assert name not in plan_set_up(session).values
+        assert name in plan_set_up(session, overrides=True).values
+
+
+@pytest.mark.parametrize("release", MYSQL_RELEASES)
+def test_values_of_the_dba_outlast_the_set_up_and_its_restoration(pool, release):
+    server = pool.server(release)
+    with log_in(server) as session, closing(server.connect()) as installer:
+        installer.cursor().execute(f"DO GET_LOCK('{INSTALL_LOCK}', 0)")
+        set_up_parallel_apply(session)
+        assert "installing a plugin" in session.observer.lines[0]
+        installer.cursor().execute("DO RELEASE_ALL_LOCKS()")
+
+        for statement in (f"SET GLOBAL {WORKERS} = 4", f"SET PERSIST {WORKERS} = {MYSQL_WORKERS}"):
+            server.sql(statement)
+            before = settings(session)
+            assert WORKERS not in plan_set_up(session).values
+            restore_parallel_apply(session)
+            assert settings(session) == before
+
+        server.sql(f"SET PERSIST {WORKERS} = 2")
+        before = settings(session)
+        run_set_up(session, plan_set_up(session, overrides=True))
+    server.stop()
+    server.start()
+    with log_in(server) as session:
+        assert session.variables()[WORKERS] == str(MYSQL_WORKERS)
+        restore_parallel_apply(session)
+        assert settings(session) == before
+
+        run_set_up(session, plan_set_up(session, overrides=True))
+        server.sql(f"SET PERSIST {WORKERS} = 64")
+        restore_parallel_apply(session)
+        assert set(read_persisted(session).values()) == {"64"}  # under both of its names
