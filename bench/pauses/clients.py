@@ -99,6 +99,8 @@ class Writers:
         if len(reports) != _WRITERS:
             raise BenchmarkError(f"only {len(reports)} writers have reported their commits:\n{output[-2000:]}")
         acknowledged = {int(client): int(number) for client, number in reports}
+        if not any(acknowledged.values()):
+            raise BenchmarkError(f"no commit of the writers was acknowledged:\n{output[-2000:]}")
         rows = new_source.sql(f"SELECT client, MAX(number), COUNT(*) FROM {_ENTRIES} GROUP BY client")
         if lost := Ledger.compare(acknowledged, [[int(str(value)) for value in row] for row in rows]):
             raise BenchmarkError(f"commits were lost: {'; '.join(lost)}")

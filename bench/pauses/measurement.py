@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import os
+import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
+from bench.live.region import enter_region
 from bench.pauses.clients import Writers, await_commit, count_entries, delete_entries
 from bench.pauses.rows import Load, Row
 from bench.pauses.site import Site
 
+from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import caught_up, executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
@@ -21,9 +25,8 @@ _STEADY_SHARE: Final = 0.6
 """A machine that cannot commit 1,000 times a second gets this share of its maximum as the steady rate."""
 _IDLE_SECONDS: Final = 2.0
 _CATCH_UP_SECONDS: Final = 600.0
-_FAILOVERS_IN_A_ROW: Final = 2
-_PROBATION_SECONDS: Final = 63.0
-"""After two failovers in a row, Kingbus gives up the short wait until a source has worked for a minute."""
+_SHORT_WAITS_IN_A_ROW: Final = 2
+"""Kingbus then takes the long wait until a source has worked for a minute. A new cluster is ready sooner."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,30 +45,29 @@ class Run:
 
 
 class Experiment:
-    """Makes the source of one site fail again and again. Each run begins by bringing back the previous source."""
+    """Makes a source fail again and again, on as few sites as possible. `close` stops the last one."""
 
-    def __init__(self, site: Site, load_seconds: float) -> None:
-        self._site = site
+    def __init__(self, start_site: Callable[[Path, ExitStack], Site], load_seconds: float) -> None:
+        self._start_site = start_site
         self._load_seconds = load_seconds
+        self._cleanup = ExitStack()
+        self._site: Site | None = None
+        self._short_waits = 0
         self._steady_rate: int | None = None
-        self._failovers_in_a_row = 0
-        self._last_failover = 0.0
+
+    def close(self) -> None:
+        self._cleanup.close()
 
     def run(self, row: Row) -> Run:
         """Measure a row once. Raises BenchmarkError if an acknowledged commit is lost."""
-        site = self._site
-        for server in site.servers:
-            if not server.running:
-                site.bring_back(server)
+        site = self._site_for(row)
         site.wait_ready()
-        rate = self._find_steady_rate() if row.load is Load.STEADY else 0
+        rate = self._find_steady_rate(site.source()) if row.load is Load.STEADY else 0
         site.configure(row)
-        self._start_afresh()
+        _start_afresh(site)
         source = site.source()
         ports = site.application_ports()
         seconds = _IDLE_SECONDS if row.load is Load.IDLE else self._load_seconds
-        if row.has_short_wait:
-            self._sit_out_probation(seconds)
         with ExitStack() as stack:
             writers = None if row.load is Load.IDLE else stack.enter_context(Writers(source, rate))
             started = time.monotonic()
@@ -81,7 +83,6 @@ class Experiment:
             os.kill(source.pid, row.fault)
             commit = await_commit(ports)
 
-            self._last_failover = time.monotonic()
             source.kill()
             new_source = site.source()
             if writers is not None:
@@ -94,18 +95,24 @@ class Experiment:
         profile = [(moment - failed_at, text) for moment, text in sorted(events, key=lambda event: event[0])]
         return Run(commit.returned - failed_at, reached, committed - applied[new_source], estimate, profile)
 
-    def _sit_out_probation(self, load_seconds: float) -> None:
-        """Count the failover that follows `load_seconds` from now, and delay it if it would be one too many."""
-        left = self._last_failover + _PROBATION_SECONDS - time.monotonic() - load_seconds
-        if left <= 0 or self._failovers_in_a_row == _FAILOVERS_IN_A_ROW:
-            time.sleep(max(left, 0))
-            self._failovers_in_a_row = 0
-        self._failovers_in_a_row += 1
+    def _site_for(self, row: Row) -> Site:
+        """Return the site of the previous run with all its servers running again, or a new one."""
+        if self._site is None or (row.has_short_wait and self._short_waits == _SHORT_WAITS_IN_A_ROW):
+            self._cleanup.close()
+            self._cleanup.enter_context(enter_region())
+            directory = self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="kingbus-bench-"))
+            self._site = self._start_site(Path(directory), self._cleanup)
+            self._short_waits = 0
+        if row.has_short_wait:
+            self._short_waits += 1
+        for server in self._site.servers:
+            if not server.running:
+                self._site.bring_back(server)
+        return self._site
 
-    def _find_steady_rate(self) -> int:
+    def _find_steady_rate(self, source: Server) -> int:
         """Return the steady rate. The first call measures the maximum, for two seconds."""
         if self._steady_rate is None:
-            source = self._site.source()
             with Writers(source, 0) as writers:
                 time.sleep(1)
                 before = count_entries(source)
@@ -116,13 +123,14 @@ class Experiment:
             self._steady_rate = max(1, min(_STEADY_RATE, round(maximum * _STEADY_SHARE)))
         return self._steady_rate
 
-    def _start_afresh(self) -> None:
-        """Empty the writers' table, and wait until no server has a backlog."""
-        source = self._site.source()
-        delete_entries(source)
-        position = executed_gtids(source)
-        replicas = [server for server in self._site.servers if server is not source]
-        wait_until(
-            lambda: all(caught_up(server, position) for server in replicas), _CATCH_UP_SECONDS, "servers to catch up"
-        )
-        self._site.wait_ready()
+
+def _start_afresh(site: Site) -> None:
+    """Empty the writers' table, and wait until no server has a backlog."""
+    source = site.source()
+    delete_entries(source)
+    position = executed_gtids(source)
+    replicas = [server for server in site.servers if server is not source]
+    wait_until(
+        lambda: all(caught_up(server, position) for server in replicas), _CATCH_UP_SECONDS, "servers to catch up"
+    )
+    site.wait_ready()

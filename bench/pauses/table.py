@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import argparse
 import statistics
-import tempfile
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from signal import Signals
 from typing import Final
 
-from bench.live.region import enter_region
 from bench.live.sysbench import Sysbench
 from bench.pauses.cluster import KingbusSite
 from bench.pauses.group import GroupSite
@@ -66,8 +65,7 @@ def _measure(
     rows: Sequence[Row],
     args: argparse.Namespace,
 ) -> None:
-    with enter_region(), tempfile.TemporaryDirectory(prefix="kingbus-bench-") as name, ExitStack() as stack:
-        experiment = Experiment(start(binaries, Path(name), stack), args.load_seconds)
+    with closing(Experiment(partial(start, binaries), args.load_seconds)) as experiment:
         for row in rows:
             runs = []
             for _ in range(args.runs):

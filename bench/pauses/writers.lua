@@ -1,4 +1,4 @@
--- Each client inserts the numbers 1, 2, 3, ... until its first error. It then prints the last one that was acknowledged.
+-- Each client inserts the numbers 1, 2, 3, ... until its first error, and then prints the last acknowledged one.
 
 function thread_init(thread)
    connection = sysbench.sql.driver():connect()
