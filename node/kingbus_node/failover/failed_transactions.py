@@ -22,6 +22,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.facts.binlog_files import ListedEvent, read_binlog_end, read_listed_events
+from kingbus_node.dbserver.facts.worker_errors import ER_EARLIER_WORKER_FAILED
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.failover.observation import Observation
@@ -72,8 +73,11 @@ class FailedTransaction:
             return False
         before = self.status.gtids.executed
         if not isinstance(before, MariadbState):
+            upstream = self.status.upstream
+            if upstream is None or upstream.applier_error == ER_EARLIER_WORKER_FAILED:  # it names a later transaction
+                return False
             # Only MySQL's message names the transaction. It may have been skipped before `binlog_end` was read.
-            return self.status.upstream is not None and f"'{event.gtid}'" in self.status.upstream.error
+            return f"'{event.gtid}'" in upstream.error
         gtid = MariadbGtid.parse(event.gtid)
         last = before.newest(gtid.domain)
         lagging_domains = {missing.domain for missing in MariadbState.expect(log_gtids).beyond(before)}

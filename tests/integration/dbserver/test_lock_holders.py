@@ -1,4 +1,4 @@
-"""Who holds up a replica's applier or a flush, with and without performance_schema."""
+"""Who or what holds up a replica's applier or a flush, with and without performance_schema."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
 from support.servers.long_query import long_query
 from support.servers.repeating import repeating
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.busy_tables import BusyTables
 from kingbus_node.dbserver.dba.login import Login
@@ -18,8 +19,9 @@ from kingbus_node.dbserver.managed import applier_blockers
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.dbserver.managed.requirements import OPTIONAL_GRANT
 from kingbus_node.dbserver.open_tables import await_flushable
-from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, accounts
-from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, PARALLEL_APPLY, accounts
+from kingbus_node.demo.servers.releases import RELEASES
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.addresses import Address
 
@@ -29,9 +31,10 @@ OTHERS = (MYSQL_8_0, "mysql-9.7", "mariadb-11.8")
 
 @pytest.fixture(scope="module", params=[MYSQL, MARIADB, *(pytest.param(one, marks=pytest.mark.long) for one in OTHERS)])
 def pair(request, module_pool):
-    """Yield a source and its replica. Only a MySQL replica has performance_schema."""
-    source = module_pool.server(request.param)
-    replica = module_pool.server(request.param, {"performance-schema": int("mysql" in request.param)})
+    """Yield a source and its replica, which applies in parallel. Only a MySQL replica has performance_schema."""
+    parallel = PARALLEL_APPLY[RELEASES[request.param].flavor]
+    source = module_pool.server(request.param, parallel)
+    replica = module_pool.server(request.param, {**parallel, "performance-schema": int("mysql" in request.param)})
     source.sql(
         *accounts(source.binaries),
         "CREATE DATABASE shop",
@@ -86,6 +89,34 @@ def test_applier_goes_on_once_its_blocker_is_ended(pair, lock, change, looks_idl
                 ended = {session.id for session in watch.end(look(), time.monotonic() + 60)}
             assert ended == {holder.thread_id(), *([idle.thread_id()] if looks_idle and not sees_locks else [])}
             wait_caught_up(source, replica)
+
+
+def test_error_is_that_of_the_first_worker_although_later_ones_fail_too(pair, tmp_path):
+    source, replica = pair
+    source.sql("CREATE TABLE shop.items (id INT PRIMARY KEY, count INT)")
+    wait_caught_up(source, replica)
+    replica.sql("SET sql_log_bin = 0", "INSERT INTO shop.items VALUES (100, 0)")
+
+    def has_later_rows():
+        uncommitted = "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED"
+        return replica.sql(uncommitted, "SELECT id FROM shop.items WHERE id > 100")
+
+    with connect_as_node(replica, tmp_path) as admin:
+        admin.poll(is_routine=True)
+        with replica.connect() as holder:
+            holder.begin()
+            holder.query("SELECT * FROM shop.items WHERE id = 100 FOR UPDATE")
+            source.sql("INSERT INTO shop.items VALUES (100, 0)")
+            failed = executed_gtids(source).replace(":1-", ":")
+            source.sql(*(f"INSERT INTO shop.items VALUES ({row}, 0)" for row in range(101, 110)))
+            wait_until(has_later_rows, 60, "the later workers")
+        wait_until(lambda: status(replica).sql_running == "No", 60, "the error")
+        upstream = admin.poll(is_routine=True).upstream
+        replica.sql("SET sql_log_bin = 0", "DELETE FROM shop.items WHERE id = 100", "START REPLICA")
+        wait_caught_up(source, replica)
+        assert upstream.has_data_error, upstream.error
+        assert replica.flavor is Flavor.MARIADB or f"'{failed}'" in upstream.error
+        assert admin.poll(is_routine=True).quick_skip == ""
 
 
 def test_flush_waits_for_a_long_query_and_a_lock_but_not_for_brief_queries_that_overlap(pair):

@@ -8,12 +8,54 @@ import re
 from contextlib import closing
 
 import pytest
-from support.failover.testbed import MARIADB, MYSQL, follow_advice, log_of, send_command, wait_unprotected_reason
+from support.failover.busy_workers import busy_workers
+from support.failover.faults import promote_with_retry
+from support.failover.testbed import (
+    MARIADB,
+    MYSQL,
+    MYSQL_8_0,
+    follow_advice,
+    log_of,
+    send_command,
+    wait_unprotected_reason,
+)
 from support.killed_commands import Commands
 
 from kingbus_node.demo.servers.compare import differences
-from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.servers.managed import PARALLEL_APPLY
+from kingbus_node.demo.servers.releases import RELEASES
+from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+
+
+def parallel(release):
+    return PARALLEL_APPLY[RELEASES[release].flavor]
+
+
+@pytest.mark.long(but="mysql-8.4-False")
+@pytest.mark.parametrize(
+    ("release", "is_ordered"),
+    [(MYSQL, False), (MYSQL, True), (MYSQL_8_0, False), (MARIADB, True), ("mariadb-11.8", True)],
+)
+def test_candidate_that_crashed_with_gaps_is_promoted_with_the_sources_rows(begin, release, is_ordered):
+    order = {} if is_ordered else {"replica-preserve-commit-order": "OFF"}
+    stage = begin(release, nodes=1, options={**parallel(release), **order})
+    source, candidate = stage.servers
+    rows = "SELECT * FROM workers.counters ORDER BY id"
+    with busy_workers(source, candidate):
+        if not is_ordered:
+            wait_until(lambda: re.search(r":1-\d+:\d", executed_gtids(candidate)), 60, "a gap in the GTIDs")
+        candidate.kill()
+    expected = source.sql(rows)
+    source.kill()
+    candidate.start()
+
+    promote_with_retry(stage, candidate)
+    assert stage.wait_source() is candidate
+    assert candidate.sql(rows) == expected
+    assert stage.rejoin(source).action == "rejoined"
+    stage.wait_protected()
+    assert differences(candidate, source) == []
 
 
 def crash_before_storing_the_position(stage, ddl):
@@ -37,7 +79,7 @@ SWAP = "RENAME TABLE d.a TO d.x, d.b TO d.a, d.x TO d.b"
 
 
 def test_mariadb_candidate_that_swapped_tables_twice_is_not_promotable(begin):
-    stage = begin(MARIADB, nodes=1)
+    stage = begin(MARIADB, nodes=1, options=parallel(MARIADB))
     crash_before_storing_the_position(stage, SWAP)
     follow_advice(stage, "a second time", code=1)
     wait_unprotected_reason(stage, "differs from the source")
@@ -70,17 +112,20 @@ def test_strict_mariadb_candidate_continues_after_the_ddl_that_it_has(begin):
 
 @pytest.mark.parametrize("release", [pytest.param(MYSQL, marks=pytest.mark.long), MARIADB])
 def test_failed_transaction_leaves_a_doubt_if_it_is_skipped_but_not_if_it_is_applied(begin, release):
-    stage = begin(release, nodes=1)
+    stage = begin(release, nodes=1, options=parallel(release))
     source, candidate = stage.servers
-    source.sql("CREATE DATABASE d", "CREATE TABLE d.t (n INT)")
+    source.sql("CREATE DATABASE d", "CREATE TABLE d.t (n INT, id INT AUTO_INCREMENT PRIMARY KEY)")
     lift = [] if release == MARIADB else ["SET GLOBAL super_read_only = 0"]
 
-    def fail_with_column(column_type):
+    def fail_with_column(column_type, transactions=1):
+        wait_caught_up(source, candidate)
         source.sql("SET sql_log_bin = 0", f"ALTER TABLE d.t MODIFY n {column_type}")
-        source.sql("INSERT INTO d.t VALUES (1)")
+        with closing(candidate.connect()) as lock:  # so that several workers fail together
+            lock.query("LOCK TABLES d.t READ")
+            source.sql(*["INSERT INTO d.t (n) VALUES (1)"] * transactions)
         wait_until(lambda: "(a failed transaction)" in log_of(stage), 60, "the record")
 
-    fail_with_column("BIGINT")
+    fail_with_column("BIGINT", transactions=10)
     candidate.sql("SET sql_log_bin = 0", *lift, "ALTER TABLE d.t MODIFY n BIGINT", "START REPLICA")
     stage.wait_protected()
 

@@ -17,6 +17,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
+from support.failover.busy_workers import busy_workers
 from support.failover.hook import run_hook
 from support.failover.testbed import CommandRefused, FailoverEnv, http_status, send_command
 from support.servers.nodes import NodeProcess
@@ -26,12 +27,18 @@ Fault = Callable[[FailoverEnv, Server, random.Random], None]
 """The `Server` argument is the source."""
 
 
-def promote_with_retry(stage: FailoverEnv, to: Server | None = None, timeout: float = 90.0) -> None:
-    """Retry a promotion until it succeeds. A new leader or a lagging candidate may refuse at first."""
+def promote_with_retry(
+    stage: FailoverEnv, to: Server | None = None, timeout: float = 90.0, *, failed: Server | None = None
+) -> None:
+    """Retry a promotion until it succeeds. A new leader or a lagging candidate may refuse at first. If the source has
+    `failed`, an automatic failover may come first.
+    """
     before = stage.source()
 
     def is_done() -> bool:
         nonlocal to
+        if failed is not None and stage.source() not in (None, failed):
+            return True
         try:
             response = stage.promote(to)
         except (CommandRefused, OSError):
@@ -80,11 +87,17 @@ def killed(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Kill the source with SIGKILL."""
     with commits_in_flight(stage, source, rng):
         source.kill()
-    promote_with_retry(stage)
+    promote_with_retry(stage, failed=source)
+
+
+def crashed(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
+    """Kill the source while the nodes are connected to it, and leave the failover to them."""
+    source.kill()
+    stage.wait_source(other_than=source, timeout=120)
 
 
 def killed_and_back(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
-    """Kill and restart the source. It remains the source, and is made writable again."""
+    """Kill and restart the source. It is made writable again, unless an automatic failover comes first."""
     source.kill()
     source.start()
     stage.wait_source()
@@ -96,7 +109,7 @@ def frozen(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
         os.kill(source.pid, signal.SIGSTOP)
     try:
         time.sleep(rng.uniform(0, 1))
-        promote_with_retry(stage)
+        promote_with_retry(stage, failed=source)
     finally:
         os.kill(source.pid, signal.SIGCONT)
     time.sleep(rng.uniform(0, 1))
@@ -107,7 +120,7 @@ def restarted_while_cut_off(stage: FailoverEnv, source: Server, rng: random.Rand
     hold_commits(stage, source, rng)
     source.kill()
     source.start()
-    promote_with_retry(stage)
+    promote_with_retry(stage, failed=source)
     time.sleep(rng.uniform(0, 0.5))
     stage.heal()
 
@@ -117,14 +130,14 @@ def deleted_while_commits_wait(stage: FailoverEnv, source: Server, rng: random.R
     hold_commits(stage, source, rng)
     run_hook(source, wait=0)  # the cluster cannot reach it
     source.stop()
-    promote_with_retry(stage)
+    promote_with_retry(stage, failed=source)
     stage.heal()
 
 
 def read_by_a_stranger(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Let another replica try to acknowledge the commits that wait on a partitioned former source."""
     hold_commits(stage, source, rng)
-    promote_with_retry(stage)
+    promote_with_retry(stage, failed=source)
     assert not acknowledges(source, APPLICATION, "")
     stage.heal()
 
@@ -146,7 +159,7 @@ def killed_with_the_leader(stage: FailoverEnv, source: Server, rng: random.Rando
         leader.kill()
         source.kill()
     stage.cluster.wait_leader(among=stage.cluster.running)
-    promote_with_retry(stage)
+    promote_with_retry(stage, failed=source)
     leader.start()
 
 
@@ -169,7 +182,7 @@ def killed_with_a_node(stage: FailoverEnv, source: Server, rng: random.Random) -
         node.kill()
         source.kill()
     stage.cluster.wait_leader(among=stage.cluster.running)
-    promote_with_retry(stage, candidate)
+    promote_with_retry(stage, candidate, failed=source)
     node.start()
 
 
@@ -253,11 +266,20 @@ def _try_promote_to(stage: FailoverEnv, server: Server) -> None:
         stage.promote(server)
 
 
+def candidate_killed_while_applying(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
+    """Kill a candidate while its parallel workers are busy. Restart it, and switch over to it."""
+    candidate = rng.choice([server for server in stage.servers if server is not source])
+    with busy_workers(source, candidate):
+        candidate.kill()
+    candidate.start()
+    promote_with_retry(stage, candidate)
+
+
 def twice(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Fail the new source as soon as it is promoted."""
     killed(stage, source, rng)
-    stage.wait_source().kill()
-    promote_with_retry(stage)
+    (second := stage.wait_source()).kill()
+    promote_with_retry(stage, failed=second)
 
 
 FAULTS: Mapping[str, Fault] = {
@@ -265,6 +287,7 @@ FAULTS: Mapping[str, Fault] = {
     for fault in (
         planned,
         killed,
+        crashed,
         killed_and_back,
         frozen,
         restarted_while_cut_off,
@@ -275,6 +298,7 @@ FAULTS: Mapping[str, Fault] = {
         leader_killed_meanwhile,
         leader_paused_meanwhile,
         candidate_killed_meanwhile,
+        candidate_killed_while_applying,
         twice,
     )
 }

@@ -124,6 +124,11 @@ APPLIED = (1, f"SET @@SESSION.GTID_NEXT= '{UUID1}:9'")
 SKIPPED = (2, APPLIED[1])
 
 
+def test_doubt_stays_if_mysql_names_only_a_transaction_after_the_failed_one():
+    leader, _ = after_polls(failed_at(9, 3030), replica_status(8), replica_status(), next_event=APPLIED)
+    assert find_doubt(leader.metadata, CANDIDATE) is Doubt.FAILED_TRANSACTION
+
+
 @pytest.mark.parametrize("code", [1205, 1197, 1396, 1677, 13146, 54321])
 @pytest.mark.parametrize(
     ("next_event", "doubt"),

@@ -3,6 +3,8 @@
 Only MySQL's performance_schema tells who holds a table lock, and it may be off, or closed to the admin account. Without
 it, PROCESS shows who can be the holder: first a session that has been at work for the whole wait, and if there is none,
 an idle one, as after LOCK TABLES. A session that has connected since the wait began is never a suspect.
+
+Parallel workers also wait for each other's row locks. So such a wait counts only while no worker changes rows.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from kingbus_node.util import runtime
 
 _PATIENCE: Final = 2.0
 """Seconds that the applier must have waited. The locks of ordinary queries end sooner."""
+_APPLIER: Final = "system user"
 _WAITING: Final = re.compile(r"Waiting for .*(lock|table flush)$")
 _COMPATIBLE: Final = (
     "('INTENTION_EXCLUSIVE', 'SHARED_HIGH_PRIO', 'SHARED_READ', 'SHARED_WRITE', 'SHARED_WRITE_LOW_PRIO')"
@@ -48,6 +51,7 @@ class _Transaction:
     started: str
     is_waiting: bool  # for one of InnoDB's locks
     has_locks: bool
+    changed_rows: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +62,12 @@ class _Sighting:
     executed: ExecutedSet
     sessions: dict[int, ServerSession]
     transactions: dict[int, _Transaction]  # by session
+
+    @property
+    def changed_rows(self) -> int:
+        """The rows that the applier's open transactions have changed."""
+        appliers = {session.id for session in self.sessions.values() if session.user == _APPLIER}
+        return sum(one.changed_rows for session, one in self.transactions.items() if session in appliers)
 
 
 class ApplierWatch:
@@ -72,7 +82,7 @@ class ApplierWatch:
         queries = self._server.queries
         sessions = {session.id: session for session in read_sessions(queries)}
         now = _Sighting(runtime.monotonic(), executed, sessions, _read_transactions(queries))
-        appliers = [session for session in sessions.values() if session.user == "system user"]
+        appliers = [session for session in sessions.values() if session.user == _APPLIER]
         for_table = [one.id for one in appliers if _WAITING.match(one.state)]
         if not for_table and not any(
             now.transactions[one.id].is_waiting for one in appliers if one.id in now.transactions
@@ -80,6 +90,8 @@ class ApplierWatch:
             self._first = None
             return None
         if self._first is None or self._first.executed != executed:
+            self._first = now
+        if not for_table and now.changed_rows != self._first.changed_rows:
             self._first = now
         if now.at - self._first.at < _PATIENCE:
             return None
@@ -127,11 +139,14 @@ def _has_kept_working(session: ServerSession, first: _Sighting, now: _Sighting) 
 
 def _read_transactions(server: Queries) -> dict[int, _Transaction]:
     rows = server.query(
-        "SELECT trx_mysql_thread_id, trx_started, trx_state, trx_lock_structs FROM information_schema.INNODB_TRX"
+        "SELECT trx_mysql_thread_id, trx_started, trx_state, trx_lock_structs, trx_rows_modified "
+        "FROM information_schema.INNODB_TRX"
     )
     return {
-        int(session or 0): _Transaction(str(started), is_waiting=state == "LOCK WAIT", has_locks=locks != "0")
-        for session, started, state, locks in rows
+        int(session or 0): _Transaction(
+            str(started), is_waiting=state == "LOCK WAIT", has_locks=locks != "0", changed_rows=int(changed or 0)
+        )
+        for session, started, state, locks, changed in rows
     }
 
 

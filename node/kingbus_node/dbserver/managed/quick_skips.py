@@ -16,6 +16,7 @@ from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.binlog_files import read_listed_events
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.variables import Variables, read_set_since_start
+from kingbus_node.dbserver.facts.worker_errors import ER_EARLIER_WORKER_FAILED
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.queries import Queries
 
@@ -25,12 +26,20 @@ SKIP_STATUS: Final = (*_START_COUNTERS, "binlog_snapshot_file", "binlog_snapshot
 
 _FAILED_GTID: Final = re.compile(r"failed executing transaction '([0-9a-f-]{36}(?::\w+)?:\d+)'")
 _LOGGED_FAILURES: Final = (
-    "SELECT DATA FROM performance_schema.error_log WHERE PRIO = 'Error' AND SUBSYSTEM = 'Repl' "
-    "AND DATA LIKE '%failed executing transaction%' ORDER BY LOGGED DESC LIMIT 100"
+    "SELECT LOGGED, DATA FROM performance_schema.error_log WHERE PRIO = 'Error' AND SUBSYSTEM = 'Repl' "
+    f"AND DATA LIKE '%failed executing transaction%' AND DATA NOT LIKE '%Error_code: MY-{ER_EARLIER_WORKER_FAILED:06}' "
+    "ORDER BY LOGGED DESC LIMIT 100"
 )
 _POLLS_AFTER_START: Final = 3
 """MariaDB skips the transaction only once it has connected and fetched it again."""
 _MAX_EVENTS: Final = 20_000  # listed in one poll
+
+
+class _Failure(NamedTuple):
+    """A line of MySQL's error log. A transaction that has failed beside another one can fail again later."""
+
+    logged: str
+    gtid: str
 
 
 class _BinlogEnd(NamedTuple):
@@ -45,7 +54,7 @@ class SkipReader:
     def __init__(self) -> None:
         self._starts: list[str | None] | None = None
         self._skipped = ""
-        self._known_failures: set[str] = set()  # MySQL: those that were judged before, or that a poll has shown
+        self._known_failures: set[_Failure] = set()  # MySQL: those that were judged before, or that a poll has shown
         self._last_end: _BinlogEnd | None = None  # MariaDB
         self._polls_to_check = 0  # MariaDB
 
@@ -71,11 +80,11 @@ class SkipReader:
 
     def _find_passed_failure(self, server: Queries, upstream: Upstream, gtids: ServerGtids) -> str:
         failures = _read_failures(server) - self._known_failures
-        passed = {gtid for gtid in failures if gtids.executed.covers(GtidSet.parse(gtid))}
+        passed = {one for one in failures if gtids.executed.covers(GtidSet.parse(one.gtid))}
         self._known_failures |= passed
-        if upstream.applier_error:  # `failover.failed_transactions` follows this error, at which all workers fail
+        if upstream.applier_error:  # `failover.failed_transactions` follows this error, at which many workers can fail
             self._known_failures |= failures
-        return max(passed, default="")
+        return max(passed).gtid if passed else ""
 
     def _find_gap(self, server: Queries, status: Variables, gtids: ServerGtids, *, has_started: bool) -> str:
         if not status.get("binlog_snapshot_file"):  # it has no binlog
@@ -93,13 +102,13 @@ class SkipReader:
         return _first_unlogged(server, before, after)
 
 
-def _read_failures(server: Queries) -> set[str]:
-    """Return the GTIDs of the last transactions that have failed on a MySQL replica."""
+def _read_failures(server: Queries) -> set[_Failure]:
+    """Return the last failures of transactions on a MySQL replica."""
     try:
         rows = server.query(_LOGGED_FAILURES)
     except (QueryError, Refused):  # the account lacks the optional SELECT
         return set()
-    return {gtid for (message,) in rows for gtid in _FAILED_GTID.findall(str(message))}
+    return {_Failure(str(logged), gtid) for logged, message in rows for gtid in _FAILED_GTID.findall(str(message))}
 
 
 def _first_unlogged(server: Queries, before: _BinlogEnd, after: _BinlogEnd) -> str:
