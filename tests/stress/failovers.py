@@ -1,7 +1,8 @@
 """``make failover``: inject every kind of source failure under load, and check that no successful commit is lost.
 
+The servers apply in parallel, and failover is automatic, with a new cluster's short wait after a crash.
 After each fault, ``kingbus source rejoin`` brings the former source back, and all servers must have the same data.
-With ``--heal``, the cluster does that by itself, and also the failover.
+With ``--heal``, the cluster does that by itself, and no command promotes a server.
 With ``--random``, each seed draws settings, work, risks and a fault, and the repairs are those that status advises.
 Example: ``--rounds 100 --flavor mariadb --seed 7 --only frozen``. The seed determines the faults and their order.
 """
@@ -28,13 +29,14 @@ from support.failover.workload import IRREVERSIBLE, SERVER_OPTIONS, Workload
 from support.forking import client as forking
 from support.killed_commands import Commands
 from support.servers.chain import SOURCE
+from support.servers.fixtures import Pool
 from support.servers.long_runs import Report, progress_printer, temporary_pool
 from support.servers.random_changes import DATABASE
 from support.servers.random_changes import tables as random_tables
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.managed import APPLICATION, NEW_CLUSTER_WAITS, PARALLEL_APPLY
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
@@ -291,6 +293,24 @@ def _summarize_healing(rounds: Sequence[Round], log: Report) -> bool:
     return not problems
 
 
+def _start(pool: Pool, release: str, *, heals: bool) -> FailoverEnv:
+    flavor = RELEASES[release].flavor
+    waits = dict(NEW_CLUSTER_WAITS)
+    if heals and flavor is Flavor.MARIADB:  # a partitioned server refuses no connection, so `after` does not apply
+        waits["stalled_after"] = "5s"
+    return FailoverEnv.start(
+        pool,
+        release,
+        pool.directory / "stage",
+        servers=2 if heals else 3,
+        mode="automatic",
+        rejoin="rewind" if heals else "",
+        options={**SERVER_OPTIONS[flavor], **PARALLEL_APPLY[flavor]},
+        failover=waits,
+        shows_crashes=True,
+    )
+
+
 def main() -> None:
     """Run the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -303,7 +323,7 @@ def main() -> None:
     )
     parser.add_argument("--random", action="store_true", help="draw settings, work and the fault from each seed")
     parser.add_argument("--no-risks", action="store_true", help="with --random: no skipped transactions and the like")
-    parser.add_argument("--heal", action="store_true", help="rejoin: rewind, and automatic failover")
+    parser.add_argument("--heal", action="store_true", help="rejoin: rewind, and only automatic failovers")
     parser.add_argument("--irreversible", type=float, help="share of the rounds with DDL etc.: 0.4, with --heal 0.1")
     parser.add_argument("--pause", type=float, default=0.2, help="seconds between two commits of a client")
     parser.add_argument("--minutes", type=float, default=float("inf"), help="begin no round after this time")
@@ -321,18 +341,8 @@ def main() -> None:
     plan = _plan(faults, irreversible, random.Random(args.seed))
     log(f"{args.rounds} rounds, seed {args.seed}, {release}")
     rounds: dict[str, list[Round]] = defaultdict(list)
-    flavor, end = RELEASES[release].flavor, time.monotonic() + 60 * args.minutes
-    layout = {"servers": 3}
-    if args.heal:
-        layout = {"rejoin": "rewind", "mode": "automatic"}
-        if flavor is Flavor.MARIADB:  # the test bed's proxies refuse no connection, so `after` does not apply
-            layout["failover"] = {"stalled_after": "5s"}
-    with (
-        temporary_pool("failover", lean=True) as pool,
-        closing(
-            FailoverEnv.start(pool, release, pool.directory / "stage", options=SERVER_OPTIONS[flavor], **layout)
-        ) as testbed,
-    ):
+    end = time.monotonic() + 60 * args.minutes
+    with temporary_pool("failover", lean=True) as pool, closing(_start(pool, release, heals=args.heal)) as testbed:
         Ledger.create(testbed.wait_source())
         if args.heal:
             failovers = UnattendedFailovers(testbed, args.seed, args.pause)

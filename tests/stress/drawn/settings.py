@@ -11,7 +11,9 @@ from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.managed.status import MARIADB_START_WITH_SEMI_SYNC
+from kingbus_node.dbserver.parallel_apply import THREADS, WORKERS
 from kingbus_node.demo.servers.instance import Options
+from kingbus_node.demo.servers.managed import NEW_CLUSTER_WAITS, PARALLEL_APPLY
 from kingbus_node.demo.servers.releases import RELEASES
 
 _NEXT_RELEASE = {MYSQL_8_0: MYSQL, MYSQL: "mysql-9.7", MARIADB: "mariadb-11.8"}
@@ -50,6 +52,8 @@ SETTINGS: Mapping[str, Setting] = {
     "mixed-format": Setting(0.5, None, {"binlog-format": "MIXED"}),
     "starts-with-semi-sync": Setting(0.5, None, {}),
     "short-timeouts": _on_both(0.3, {f"{name}-timeout": 5 for name in _TIMEOUTS}),
+    "serial-apply": Setting(0.25, {WORKERS: 1}, {THREADS: 0}),
+    "unordered-commits": Setting(0.2, {"replica-preserve-commit-order": "OFF"}, None),
     "mixed-versions": _on_both(0.15, {}),
     "three-servers": _on_both(0.3, {}),
     "automatic-failover": _on_both(0.8, {}),
@@ -64,7 +68,7 @@ def available(release: str) -> list[str]:
 
 def start(pool: Pool, release: str, names: Collection[str]) -> FailoverEnv:
     """Start a test bed with these `SETTINGS`. With mixed versions, its last server is of the next release."""
-    options = dict(_BASE.options(release))
+    options = {**_BASE.options(release), **PARALLEL_APPLY[RELEASES[release].flavor]}
     for name in names:
         options |= SETTINGS[name].options(release)
     directory, archive = pool.directory / "cluster", pool.directory / "archive"
@@ -82,10 +86,11 @@ def start(pool: Pool, release: str, names: Collection[str]) -> FailoverEnv:
         mode="automatic" if "automatic-failover" in names else "manual",
         rejoin="rewind" if "automatic-rewind" in names else "clean",
         options=options,
-        failover={"stalled_after": "5s" if "short-timeouts" in names else "10s"},
+        failover={**NEW_CLUSTER_WAITS, "stalled_after": "5s" if "short-timeouts" in names else "10s"},
         archive={"url": archive.as_uri()},
         serve={"workers": 1},
         start_cluster=start_cluster,
+        shows_crashes=True,
     )
     if "starts-with-semi-sync" in names:  # once the nodes run, as `source prepare` says
         for server in testbed.servers:

@@ -23,6 +23,7 @@ from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_s
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
+from support.failover.crash_proxy import CrashProxy
 from support.killed_commands import Commands
 from support.servers.nodes import ClusterProcess, NodeProcess
 from support.servers.proxy import CuttingProxy
@@ -95,15 +96,17 @@ class FailoverEnv:
         launch=Server.start,
         last_release=None,
         start_cluster=None,
+        shows_crashes=False,
     ) -> FailoverEnv:
         """Start everything and wait until the source is protected. `rejoin`, `archive`, `failover` and `serve` are the
         nodes' settings. `launch` starts a server, and `start_cluster` stands in for `pool.cluster`. The last server
-        is of `last_release`, if that is given.
+        is of `last_release`, if that is given. With `shows_crashes`, the nodes see a server's crash as they would
+        without a proxy.
         """
         options = {**START_FENCED[RELEASES[release].flavor], **(options or {})}
         releases = [*[release] * (servers - 1), last_release or release]
         databases = [launch(pool.new_server(name, options)) for name in releases]
-        proxies = [pool.proxy(server.port) for server in databases]
+        proxies = [pool.add_proxy(CrashProxy(one)) if shows_crashes else pool.proxy(one.port) for one in databases]
         if len(set(releases)) == 1:
             databases[0].sql(*accounts(databases[0].binaries, rewinds=rejoin == "rewind"))
         else:  # a GRANT of one release can stop the replication of another

@@ -16,7 +16,7 @@ _BLOCK = 1 << 16
 class CuttingProxy:
     """A proxy from `port` on `host` to `target_port`, which may change while it runs."""
 
-    def __init__(self, target_port: int, host: str = "127.0.0.1") -> None:
+    def __init__(self, target_port: int, host: str = "127.0.0.1", port: int = 0) -> None:
         self.target_port = target_port
         self.admits = b""
         """Only clients whose first bytes contain this are let through."""
@@ -33,8 +33,11 @@ class CuttingProxy:
         self._wanted = b""
         self._further = 0
         self._open: set[socket.socket] = set()
-        self._listener = socket.create_server((host, 0))
+        self._listener = socket.create_server((host, port))
         self.port: int = self._listener.getsockname()[1]
+        self._begin_accepting()
+
+    def _begin_accepting(self) -> None:
         threading.Thread(target=self._accept, name=f"proxy-{self.port}", daemon=True).start()
 
     def cut_after(self, cuts: Iterable[int]) -> None:
@@ -85,15 +88,23 @@ class CuttingProxy:
                     self._open |= {client, server}
                 upward = threading.Thread(target=self._send_upward, args=(client, server), daemon=True)
                 upward.start()
-                _copy(server, client, self._server_filter(cuts))
+                was_reset = _copy(server, client, self._server_filter(cuts))
                 with self._lock:
                     self._open -= {client, server}
                 _shutdown(server)
-                _shutdown(client)
+                if was_reset:
+                    self._pass_on_reset(client)
+                else:
+                    _shutdown(client)
                 upward.join()
+
+    def _pass_on_reset(self, client: socket.socket) -> None:
+        """End a client's connection after a TCP reset from the server. Like most proxies, this one hides the reset."""
+        _shutdown(client)
 
     def _send_upward(self, client: socket.socket, server: socket.socket) -> None:
         _copy(client, server, self._client_filter())
+        _shutdown(server)
 
     def _client_filter(self) -> Callable[[bytes], int | None]:
         """Return a function that records the bytes of one client, and applies `admits` to them."""
@@ -136,8 +147,8 @@ class CuttingProxy:
             return left
 
 
-def _copy(reader: socket.socket, writer: socket.socket, inspect: Callable[[bytes], int | None]) -> None:
-    """Copy until either side closes or a limit is reached.
+def _copy(reader: socket.socket, writer: socket.socket, inspect: Callable[[bytes], int | None]) -> bool:
+    """Copy until either side closes or a limit is reached, and return whether a connection was reset.
 
     `inspect` sees each chunk, and may return a limit relative to its end.
     """
@@ -155,10 +166,9 @@ def _copy(reader: socket.socket, writer: socket.socket, inspect: Callable[[bytes
                 continue
             writer.sendall(buffer[:count])
             left = None if left is None else left - count
-    except OSError:
-        return
-    finally:
-        _shutdown(writer)
+    except OSError as error:
+        return isinstance(error, ConnectionResetError)
+    return False
 
 
 def _shutdown(connection: socket.socket) -> None:
