@@ -20,6 +20,8 @@ from kingbus_node.api.verification import Corruption, Report
 from kingbus_node.archive import format as archive_format
 from kingbus_node.cluster.filtered_replicas import Doubt
 from kingbus_node.config.schema import AdminSettings
+from kingbus_node.dbserver import parallel_change
+from kingbus_node.dbserver.parallel_apply import MARIADB_QUEUE, MARIADB_THREADS, MYSQL_WORKERS
 from kingbus_node.dbserver.semi_sync_dumps import _lock_names
 from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.jobs.copies.inventory import Inventory
@@ -123,6 +125,13 @@ def test_named_locks_by_which_a_leader_finds_its_predecessor_keep_their_names():
 
 def test_record_of_settings_that_are_set_aside_keeps_its_names():
     assert (RECORD_VARIABLE, RECORD_PREFIX, INSTALL_LOCK) == ("report_password", "kingbus settings ", "kingbus.plugins")
+
+
+def test_record_of_parallel_apply_keeps_its_names():
+    """`failover off` of a later release must recognize what this one has set, which includes the values."""
+    assert (parallel_change.RECORD_VARIABLE, parallel_change.RECORD_PREFIX) == ("report_user", "kingbus-replaced")
+    assert list(parallel_change.RECORD_WORDS.values()) == ["type", "order", "workers", "tracking"]
+    assert (MYSQL_WORKERS, MARIADB_THREADS, MARIADB_QUEUE) == (32, 32, 1_000_000)
 
 
 def test_named_locks_by_which_a_backup_finds_an_abandoned_clone_keep_their_names():

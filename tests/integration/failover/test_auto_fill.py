@@ -11,7 +11,9 @@ from support.commands import KINGBUS, run
 from support.failover.rejoining import Killed, recorded_statements, roles
 from support.failover.testbed import MARIADB, MYSQL, supervised
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.auto_fill import main
+from kingbus_node.dbserver.parallel_apply import MARIADB_THREADS, MYSQL_WORKERS
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, START_FENCED
@@ -57,6 +59,8 @@ class LostVolume:
         self.stage.wait_protected()
         assert self.server.value("SELECT COUNT(*) FROM crm.t") == 1
         assert differences(self.source, self.server) == []
+        workers = MARIADB_THREADS if self.server.flavor is Flavor.MARIADB else MYSQL_WORKERS
+        assert self.server.value("SELECT @@slave_parallel_workers") == workers
 
 
 def test_only_an_empty_verified_server_is_filled_and_gets_the_current_passwords(begin, pool, release, tmp_path):

@@ -38,6 +38,7 @@ BY_FLAVOR = {
 DERIVED = re.compile(r"gtid_(executed|purged|owned|\w+_pos|binlog_state)|innodb_log_file_buffering")
 """What the server sets itself: its GTIDs, and what MariaDB derives from innodb_flush_log_at_trx_commit at start."""
 OF_A_REPLICA = {"read_only", "super_read_only"}
+UNTIL_RESTART = {"report_user"}  # it is read-only, and a restart has loaded the persisted record
 
 
 def settings(server: StockServer) -> dict[str, str]:
@@ -165,7 +166,7 @@ def test_global_variables_survive_failover_and_turning_it_off(site: Site):
     if not is_mariadb:
         new.sql("RESET PERSIST IF EXISTS super_read_only")
     assert site.changed(new) == set()
-    assert site.changed(old) <= OF_A_REPLICA
+    assert site.changed(old) <= OF_A_REPLICA | UNTIL_RESTART
     new.sql("UPDATE shop.ticks SET n = 0")
 
     new.stop()

@@ -65,6 +65,7 @@ def test_servers_are_named_as_pods_know_them(pool, tmp_path: Path, monkeypatch):
     assert "127.0.0.1" not in manifest
 
     wait_until(lambda: plugin("wait source --timeout 1s", check=False).returncode == 0, 120, "the node to start")
+    assert "does not manage mysql-1.mysql:3306" in plugin("candidates tune mysql-1.mysql", check=False).stderr
     options = f"mysql-1.mysql --from mysql-0.mysql --user {REPLICATION_USER} --password-file password"
     script = plugin(f"replicas add {options} --method clone --dry-run").stdout
     assert "SOURCE_HOST = 'orders-replicas.shop.svc', SOURCE_PORT = 3307" in script
