@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
 from typing import Final
@@ -119,8 +119,11 @@ class FailureWatch:
     def _settle(self, leader_term: LeaderTerm, seen: Observation, endpoint: Address, status: PolledServer) -> None:
         identity = status.identity.key
         assert seen.state.executed is not None  # the log has a flavor
-        outcome = self._failed[identity].outcome(status, seen.state.executed, partial(self._topology.connect, endpoint))
+        failed = self._failed[identity]
+        outcome = failed.outcome(status, seen.state.executed, partial(self._topology.connect, endpoint))
         if outcome is Outcome.OPEN:
+            if status.has_applier_error:  # a worker with an earlier transaction may have failed since the first poll
+                self._failed[identity] = replace(failed, status=replace(failed.status, upstream=status.upstream))
             return
         del self._failed[identity]
         if outcome is Outcome.MAY_BE_SKIPPED:

@@ -91,28 +91,49 @@ def test_applier_goes_on_once_its_blocker_is_ended(pair, lock, change, looks_idl
             wait_caught_up(source, replica)
 
 
-def test_error_is_that_of_the_first_worker_although_later_ones_fail_too(pair, tmp_path):
+def test_wait_for_a_row_lock_counts_only_since_the_applier_last_changed_a_row(pair, tmp_path, monkeypatch):
+    monkeypatch.setattr(applier_blockers, "_PATIENCE", 0.1)
     source, replica = pair
-    source.sql("CREATE TABLE shop.items (id INT PRIMARY KEY, count INT)")
+    source.sql("CREATE TABLE shop.stock (id INT PRIMARY KEY, n INT)", "INSERT INTO shop.stock VALUES (1, 0), (2, 0)")
     wait_caught_up(source, replica)
-    replica.sql("SET sql_log_bin = 0", "INSERT INTO shop.items VALUES (100, 0)")
+    waits_again = "SELECT 1 FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT' AND trx_rows_modified"
+    with connect_as_node(replica, tmp_path) as admin, replica.connect() as first, replica.connect() as second:
+        for row, holder in enumerate((first, second), 1):
+            holder.begin()
+            holder.query(f"SELECT * FROM shop.stock WHERE id = {row} FOR UPDATE")
+        source.sql("UPDATE shop.stock SET n = 1")
+        look = partial(applier_blockers.ApplierWatch(admin).blockers, admin.poll().gtids.executed)
+        wait_until(look, 60, "a blocker", interval=0.2)
+        first.rollback()
+        wait_until(lambda: replica.value(waits_again), 60, "the second row", interval=0.2)
+        assert look() is None
+        blockers = wait_until(look, 60, "the next blocker", interval=0.2)
+        assert [session.id for session in blockers.sessions] == [second.thread_id()]
+    wait_caught_up(source, replica)
 
-    def has_later_rows():
-        uncommitted = "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED"
-        return replica.sql(uncommitted, "SELECT id FROM shop.items WHERE id > 100")
 
+def test_error_is_that_of_the_first_worker_although_a_later_one_fails_too(pair, tmp_path):
+    source, replica = pair
+    source.sql("CREATE TABLE shop.items (id INT PRIMARY KEY)")
+    wait_caught_up(source, replica)
+    replica.sql("SET sql_log_bin = 0", "INSERT INTO shop.items VALUES (1)")
+    waiting = "SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT'"
     with connect_as_node(replica, tmp_path) as admin:
         admin.poll(is_routine=True)
-        with replica.connect() as holder:
-            holder.begin()
-            holder.query("SELECT * FROM shop.items WHERE id = 100 FOR UPDATE")
-            source.sql("INSERT INTO shop.items VALUES (100, 0)")
-            failed = executed_gtids(source).replace(":1-", ":")
-            source.sql(*(f"INSERT INTO shop.items VALUES ({row}, 0)" for row in range(101, 110)))
-            wait_until(has_later_rows, 60, "the later workers")
-        wait_until(lambda: status(replica).sql_running == "No", 60, "the error")
+        with replica.connect() as holds_later:
+            holds_later.begin()
+            holds_later.query("SELECT * FROM shop.orders FOR UPDATE")
+            with replica.connect() as holds_first:
+                holds_first.begin()
+                holds_first.query("SELECT * FROM shop.items FOR UPDATE")
+                source.sql("INSERT INTO shop.items VALUES (1)")
+                failed = executed_gtids(source).replace(":1-", ":")
+                source.sql(WRITE)
+                wait_until(lambda: replica.value(waiting) == 2, 60, "two workers to wait", interval=0.2)
+            wait_until(lambda: status(replica).sql_error, 60, "the first error")
+        wait_until(lambda: status(replica).sql_running == "No", 60, "the applier to stop")
         upstream = admin.poll(is_routine=True).upstream
-        replica.sql("SET sql_log_bin = 0", "DELETE FROM shop.items WHERE id = 100", "START REPLICA")
+        replica.sql("SET sql_log_bin = 0", "DELETE FROM shop.items", "START REPLICA")
         wait_caught_up(source, replica)
         assert upstream.has_data_error, upstream.error
         assert replica.flavor is Flavor.MARIADB or f"'{failed}'" in upstream.error

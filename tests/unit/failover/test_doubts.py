@@ -124,6 +124,12 @@ APPLIED = (1, f"SET @@SESSION.GTID_NEXT= '{UUID1}:9'")
 SKIPPED = (2, APPLIED[1])
 
 
+def test_doubt_ends_although_the_worker_with_a_later_transaction_has_failed_first():
+    later = replace(failed_at(9, 13146), upstream=failed_at(10, 13146).upstream)
+    leader, _ = after_polls(later, failed_at(9, 13146), replica_status(), next_event=APPLIED)
+    assert find_doubt(leader.metadata, CANDIDATE) is None
+
+
 def test_doubt_stays_if_mysql_names_only_a_transaction_after_the_failed_one():
     leader, _ = after_polls(failed_at(9, 3030), replica_status(8), replica_status(), next_event=APPLIED)
     assert find_doubt(leader.metadata, CANDIDATE) is Doubt.FAILED_TRANSACTION

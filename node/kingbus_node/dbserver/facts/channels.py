@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.dialect import Dialect, Options
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.identity import ServerIdentity
+from kingbus_node.dbserver.facts.worker_errors import read_first_error
 from kingbus_node.dbserver.provider_objects import provider_patterns
 from kingbus_node.dbserver.queries import Queries
 from kingbus_node.util.addresses import Address
@@ -114,7 +115,12 @@ class ChannelStatus:
 def read_channels(server: Queries, *, probe: bool = False) -> tuple[ChannelStatus, ...]:
     """Return the server's own channels, or with `probe` only the `PROBE_CHANNEL`."""
     channels = (_parse(server.dialect, row) for row in server.table(server.dialect.show_channels))
-    return tuple(channel for channel in channels if (channel.name == PROBE_CHANNEL) == probe)
+    return tuple(_with_first_error(server, channel) for channel in channels if (channel.name == PROBE_CHANNEL) == probe)
+
+
+def _with_first_error(server: Queries, channel: ChannelStatus) -> ChannelStatus:
+    first = read_first_error(server, channel.name, channel.applier_error.text)
+    return channel if first is None else replace(channel, applier_error=ThreadError(*first))
 
 
 def channel_options(dialect: Dialect, row: Mapping[str, str | None]) -> dict[str, str | float]:

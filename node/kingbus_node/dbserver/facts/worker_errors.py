@@ -1,7 +1,7 @@
 """Finds the error at which MySQL's parallel applier has stopped.
 
-When one worker fails, those with later transactions fail too. SHOW REPLICA STATUS has only the last of these errors.
-So it may name a transaction that is not at fault, and hide a duplicate key behind `ER_EARLIER_WORKER_FAILED`.
+When one worker fails, those with later transactions can fail too. SHOW REPLICA STATUS has only one of these errors.
+So it may name a transaction that is not the next one, and hide a duplicate key behind `ER_EARLIER_WORKER_FAILED`.
 MariaDB shows the first error by itself.
 """
 
@@ -19,8 +19,8 @@ _WORKERS: Final = "performance_schema.replication_applier_status_by_worker"
 
 
 def read_first_error(server: Queries, channel: str, shown: str) -> tuple[int, str] | None:
-    """Return the code and a description of the first error, if several workers have failed and the account may read
-    that. `shown` is the channel's Last_SQL_Error.
+    """Return the code and a description of the earliest transaction's error, if several workers have failed and the
+    account may read that. `shown` is the channel's Last_SQL_Error.
     """
     if _WORKERS not in shown:  # the error of a worker refers to this table
         return None
@@ -28,7 +28,7 @@ def read_first_error(server: Queries, channel: str, shown: str) -> tuple[int, st
         rows = server.query(
             f"SELECT LAST_ERROR_NUMBER, LAST_ERROR_MESSAGE FROM {_WORKERS} "
             f"WHERE CHANNEL_NAME = {quote(channel)} AND LAST_ERROR_NUMBER > 0 "
-            f"ORDER BY LAST_ERROR_NUMBER = {ER_EARLIER_WORKER_FAILED}, LAST_ERROR_TIMESTAMP"
+            "ORDER BY APPLYING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"  # the source's order; workers fail in any order
         )
     except (QueryError, Refused):  # the account lacks the optional SELECT
         return None
