@@ -9,6 +9,7 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
+import yaml
 
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.client.connection import read_user
@@ -57,7 +58,7 @@ def test_files_have_only_the_named_keys_and_convert_back_unchanged(tmp_path):
 
 
 @pytest.mark.parametrize(("configured", "field"), [(None, None), (1, "1s"), ("0.25s", "250ms"), ("2min", "120s")])
-def test_spec_gets_crashed_after_only_from_a_configuration_that_has_it(tmp_path, configured, field):
+def test_new_manifest_gets_crashed_after_but_a_running_cluster_does_not(tmp_path, configured, field):
     cluster = copy.deepcopy(CLUSTER)
     del cluster["spec"]["source"]["failover"]["crashedAfter"]
     contents, _ = kubernetes.files_of(cluster, read_secret, (10, 11))
@@ -66,11 +67,14 @@ def test_spec_gets_crashed_after_only_from_a_configuration_that_has_it(tmp_path,
     files = ClusterFiles(tmp_path)
     if configured is not None:
         files.change_source(lambda source: source["failover"].update(crashed_after=configured))
+    account = SimpleNamespace(user="kingbus", password=b"secret")
 
-    failover = kubernetes.changed_source(cluster, files, read_secret)["failover"]
+    kubernetes.add_manifests(files, "orders", account, account)
 
-    assert failover.get("crashedAfter") == field
-    assert Failover.model_validate(failover).crashed_after == field
+    manifest = yaml.safe_load(files.changes[files.directory / "kubernetes/binlogcluster.yaml"])
+    assert Failover.model_validate(manifest["spec"]["source"]["failover"]).crashed_after == field
+    # Its pods may be of a release that rejects the key.
+    assert kubernetes.changed_source(cluster, files, read_secret) == cluster["spec"]["source"]
 
 
 def test_missing_key_is_named():

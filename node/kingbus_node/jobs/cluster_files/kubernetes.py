@@ -139,6 +139,8 @@ def _add_failover(cluster: Document, settings: SourceSettings) -> None:
         del source["semiSync"]
     failover = source.setdefault("failover", {})
     _set_modes(failover, settings)
+    if settings.failover.crashed_after is not None:
+        failover.setdefault("crashedAfter", _duration(settings.failover.crashed_after))
     candidates = failover.setdefault("candidates", [])
     readers = _addresses(failover.get("readReplicas", ()))
     added_readers = [server for server in settings.failover.read_replicas if server not in readers]
@@ -167,8 +169,6 @@ def _set_modes(failover: Document, settings: SourceSettings) -> None:
     failover.pop("keepService", None)
     if settings.failover.rejoin != "manual" or "rejoin" in failover:  # the CRD of an earlier release lacks it
         failover["rejoin"] = settings.failover.rejoin.capitalize()
-    if settings.failover.crashed_after is not None:
-        failover.setdefault("crashedAfter", _duration(settings.failover.crashed_after))
 
 
 def _duration(seconds: float) -> str:
