@@ -163,6 +163,10 @@ leader-changes: venv servers ## change the cluster's leader 200 times under acco
 quiet: venv servers ## run a protected source under load for an hour, with harmless stalls; no client may see an error (JITTER=1 ARGS="--flavor mariadb")
 	$(STRESS) -m stress.quiet $(ARGS)
 
+.PHONY: restarts
+restarts: venv servers ## restart the source under load without a drain; no restart may pass for a crash (ARGS="--rounds 50 --flavor mariadb")
+	PYTHONPATH=tests $(PY) -m stress.restarts $(ARGS)
+
 .PHONY: switches
 switches: venv servers ## restart, switch and promote the source under real CDC clients (needs go, mvn and npm; ARGS="--rounds 50 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.switches $(ARGS)

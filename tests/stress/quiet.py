@@ -21,7 +21,7 @@ from support.servers.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.managed import APPLICATION, NEW_CLUSTER_WAITS
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
@@ -29,7 +29,9 @@ from stress.harmless_stalls import HarmlessStalls
 
 _WRITERS = 4
 _REPORT_SECONDS = 300
-_ACCUSATION = re.compile(r".*(has lost transactions|fencing |starting automatic failover|a second poll shows).*")
+_ACCUSATION = re.compile(
+    r".*(has lost transactions|fencing |has reset its connection|starting automatic failover|a second poll shows).*"
+)
 
 
 def _write(source: Server, client: int, pause: float, resting: threading.Event, stopping: threading.Event) -> int:
@@ -74,11 +76,17 @@ def main() -> None:
     parser.add_argument("--pause", type=float, default=0.1, help="seconds between two commits of a client")
     parser.add_argument("--stall-seconds", type=float, default=45, help="the length of a stall; 0 for no stalls")
     parser.add_argument("--commit-megabytes", type=int, default=1024, help="the size of the large commit")
+    parser.add_argument("--after", default="3s", help="source.failover.after; crashed_after is always 1s")
     args = parser.parse_args()
+    waits = {**NEW_CLUSTER_WAITS, "after": args.after}
     release, log = args.release or SOURCE[args.flavor], progress_printer()
     with (
         temporary_pool("quiet", lean=True) as pool,
-        closing(FailoverEnv.start(pool, release, pool.directory / "stage", mode="automatic")) as testbed,
+        closing(
+            FailoverEnv.start(
+                pool, release, pool.directory / "stage", mode="automatic", failover=waits, shows_crashes=True
+            )
+        ) as testbed,
         ThreadPoolExecutor(_WRITERS + 3) as threads,
     ):
         former, source = testbed.servers

@@ -1,9 +1,9 @@
-"""``kingbus demo --failover``: kills the source and the Kingbus leader while clients are writing.
+"""``kingbus demo --failover``: kills the source while clients are writing.
 
 1. A source starts, with one ordinary asynchronous replica of the cluster as its failover candidate. Eight clients
    append to lists and record every commit that they see.
-2. The source and the leader are killed (SIGKILL) at the same time.
-3. A new leader is elected, and promotes the replica. Writes resume.
+2. The source is killed (SIGKILL).
+3. The cluster sees that it has crashed, and promotes the replica with a new cluster's settings. Writes resume.
 4. The new source is checked for every recorded commit.
 5. The old source restarts fenced. ``kingbus source rejoin --rewind`` undoes its errant transactions, if it has any, and
    makes it a replica. Its tables are compared with those of the new source.
@@ -49,12 +49,10 @@ class FailoverDemo(Scenario):
         with Ledger(topology.app_port, APPLICATION) as ledger:
             self._report(f"8 clients are writing to the source, {topology.name(source)}")
             time.sleep(self._seconds)
-            leader = cluster.wait_leader()
+            killed_at = time.monotonic()
             source.kill()
-            leader.kill()
-            killed_at, written = time.monotonic(), ledger.progress
-            self._report(f"killed the source and {leader.name}, the Kingbus leader (SIGKILL)", "bold red")
-            self._report(f"{cluster.wait_leader(other_than=leader).name} is the new Kingbus leader")
+            written = ledger.progress
+            self._report("killed the source (SIGKILL)", "bold red")
             wait_until(lambda: ledger.progress > written + 1, _TIMEOUT, "the clients to write again")
             took = time.monotonic() - killed_at
             self._report(

@@ -45,7 +45,8 @@ class CrashWatch:
         if not self._is_wanted(leader_term, source) or runtime.monotonic() < self._retry_at.get(source, 0.0):
             return
         reader = self._ingest.status()
-        if reader.is_receiving and reader.endpoint == source:
+        is_promoting = self._topology.metadata.promotion is not None  # which a login would slow down
+        if reader.is_receiving and reader.endpoint == source and not is_promoting:
             self._retry_at = {source: runtime.monotonic() + _RETRY_AFTER}
             self._watching = in_thread("crash-watch", partial(self._watch, leader_term, source))
 

@@ -70,6 +70,7 @@ class LastPoll:
     backlog_at: float = -math.inf  # until when the log may have been receiving old transactions of this server
     failures: int = 0  # the polls that have failed since this one
     ip: str | None = None  # at which the server answered
+    first_gtids: ServerGtids | None = None  # from the first of the polls in a row that have found it a replica
     earlier_xa: frozenset[str] | None = None  # the `PolledServer.prepared_xa` of an earlier poll
     was_at_risk: bool = False  # in this poll, or in an earlier one since which the log has not ended its protection
 
@@ -245,6 +246,7 @@ class _Poller:
                         log_lag=self._log_lag.measure(partial(_log_lacks, self._log.state)),
                         backlog_at=self._backlog_at(state, started),
                         ip=self._ip,
+                        first_gtids=self._first_gtids(status),
                         earlier_xa=None if last is None else last.prepared_xa,
                         was_at_risk=self._was_at_risk(state, status, unused),
                     )
@@ -263,6 +265,12 @@ class _Poller:
         if server is not None:
             server.close()
         self._interrupter.close()
+
+    def _first_gtids(self, status: PolledServer) -> ServerGtids | None:
+        if status.upstream is None:
+            return None
+        previous = self.last_poll
+        return status.gtids if previous.failed or previous.first_gtids is None else previous.first_gtids
 
     def _backlog_at(self, before: LogState, now: float) -> float:
         """Return `LastPoll.backlog_at` for a poll that began at `now`."""

@@ -16,6 +16,7 @@ from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, find_filte
 from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.errors import Cause
+from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, describe_leftover_channel
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
@@ -173,7 +174,10 @@ class Observation:
 
     def errant_gtids(self, status: PolledServer) -> str:
         """Return the server's errant transactions: those that are not in the log, as text."""
-        return "" if self.state.executed is None else compare(status.gtids, self.state).describe_errant()
+        return self.errant_among(status.gtids)
+
+    def errant_among(self, gtids: ServerGtids) -> str:
+        return "" if self.state.executed is None else compare(gtids, self.state).describe_errant()
 
     def is_this_cluster(self, upstream: Upstream | None) -> bool:
         """Return whether a replica has connected to its source, and that source is this cluster."""
@@ -249,6 +253,11 @@ class Observation:
         """
         poll = self.poll(endpoint)
         return poll.has_old_xa and endpoint != self.source and self.was_source(endpoint, str(poll.identity_key))
+
+    def has_applied_newest(self, endpoint: Address) -> bool:
+        """Return whether a server that has the whole log got the end of it as a replica, while it was being polled."""
+        first_gtids, log_gtids = self.poll(endpoint).first_gtids, self.state.executed
+        return first_gtids is not None and log_gtids is not None and first_gtids.lacks(log_gtids)
 
     def is_detached(self, status: PolledServer) -> bool:
         return status.upstream is None or bool(self.errant_gtids(status))

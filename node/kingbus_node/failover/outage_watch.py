@@ -22,9 +22,11 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberStatus
+from kingbus_node.config.schema import Failover
 from kingbus_node.dbserver.client.auth_plugins import UnknownKeyError
 from kingbus_node.dbserver.errors import UNKNOWN_LOGIN, Disconnected, Refused, ServerError, Unanswered
 from kingbus_node.dbserver.facts.gtids import read_gtids
+from kingbus_node.dbserver.managed.mysql import USUAL_PROBE_SECONDS
 from kingbus_node.dbserver.same_server import read_key_like
 from kingbus_node.failover.crash_watch import CrashWatch
 from kingbus_node.failover.faults import is_gone, probing_candidate
@@ -205,7 +207,7 @@ class OutageWatch:
                 return None
             try:
                 with self._topology.connect(candidate) as server:
-                    return server.reaches(source, self._topology.config.source.failover.patience)
+                    return server.reaches(source, _probe_timeout(self._topology.config.source.failover))
             except ServerError as error:
                 logger.info("cannot ask %s whether it reaches %s: %s", candidate, source, error)
                 return None
@@ -236,7 +238,7 @@ class OutageWatch:
                 unused = self._topology.domains.find(gtids, state)
                 return Found.OTHER_SERVER if lost_gtids(gtids, state.executed, unused) else Found.SOURCE
         except ServerError as error:
-            if isinstance(error, Unanswered) and self._ingest.standby.is_answered():
+            if isinstance(error, Unanswered) and self._ingest.standby.is_answered(timeout / 4):
                 return Found.SOURCE
             return _classify(error, has_timed_out=runtime.monotonic() - started >= timeout)
 
@@ -245,6 +247,13 @@ def _tally(source: Address, found: Found, answers: list[object], voters: int) ->
     """Combine what the leader has found with the `answers` of other nodes. `voters` also counts those that are down."""
     has_left = [_ANSWERS[found], *answers].count(_HAS_LEFT) > voters // 2
     return Outage(source, 0.0, found, is_confirmed=bool(answers) and True not in answers, has_left=has_left)
+
+
+def _probe_timeout(limits: Failover) -> int | None:
+    """Return the seconds that the candidate gets to reach the source, if the usual attempt would outlast ``after``."""
+    if limits.patience + USUAL_PROBE_SECONDS <= limits.after:
+        return None
+    return max(1, int(limits.patience))
 
 
 def _findings(outage: Outage) -> tuple[object, ...]:

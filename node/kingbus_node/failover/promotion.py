@@ -17,7 +17,7 @@ from kingbus_node.dbserver.facts.drain import describe_drained
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
 from kingbus_node.failover.blocked_applier import BlockedApplier
-from kingbus_node.failover.faults import Kind, source_fault
+from kingbus_node.failover.faults import Fault, Kind, source_fault
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_marked, why_not_replica
@@ -94,10 +94,11 @@ class PromotionRunner:
         target = Address.parse(request.to)
         try:
             with as_rejection():
-                if self._topology.source() != target:
+                if self._topology.source() == target:
+                    self.make_writable(leader_term, target, progress, request)
+                else:
                     self._check_current(leader_term, request)
-                    self._replace_source(leader_term, request, target, progress)
-                self.make_writable(leader_term, target, progress, request)
+                    self._promote(leader_term, request, target, progress)
         except CommandRejected as error:
             if self._topology.source() == target and not self._blocks_rejoin():
                 raise  # it is already the source, so making it writable will be retried
@@ -116,16 +117,30 @@ class PromotionRunner:
             return False
         return any((status := seen.status(at)) and seen.is_detached(status) for at in seen.polls if at != seen.source)
 
-    def _replace_source(self, leader_term: LeaderTerm, request: Promotion, target: Address, progress: Progress) -> None:
-        """Run the steps up to recording `target` as the source in the cluster metadata."""
-        source = progress.old_source = self._topology.source()
+    def _promote(self, leader_term: LeaderTerm, request: Promotion, target: Address, progress: Progress) -> None:
+        """Run all steps over one connection to `target`, because applications wait for each login."""
+        progress.old_source = self._topology.source()
         fault = source_fault(self._topology.observe())
         progress.is_stalled = fault is not None and fault.kind is Kind.STALLED
         with self._topology.repoint_lock(target):  # an automatic rejoin of it yields now, and no other one begins
             pass
+        with self._topology.connect_for_changes(target) as server:
+            self._replace_source(leader_term, request, server, progress, fault)
+            self._finish(leader_term, target, server, progress, request)
+
+    def _replace_source(
+        self,
+        leader_term: LeaderTerm,
+        request: Promotion,
+        server: ManagedServer,
+        progress: Progress,
+        fault: Fault | None,
+    ) -> None:
+        """Run the steps up to recording the candidate `server` as the source in the cluster metadata."""
+        source, target = self._topology.source(), Address.parse(request.to)
         with (
             self._switcher.lock.hold(f"{target} is being promoted to replace {source}"),
-            self._topology.connect_for_changes(target) as server,
+            self._topology.changing(target),
         ):
             with progress.step(Stage.CHECK, target):
                 status = server.poll()
@@ -388,7 +403,12 @@ class PromotionRunner:
             server.enable_semi_sync(self._topology.deadline())
         try:
             with progress.step(Stage.SWITCH, target):
-                self._switcher.switch_paused(leader_term, {"endpoints": [str(target)]})
+                self._switcher.switch_paused(
+                    leader_term,
+                    {"endpoints": [str(target)]},
+                    is_promotion=True,
+                    has_newest=seen.has_applied_newest(target),
+                )
         except (CommandRejected, ServerError):
             server.disable_semi_sync(self._topology.deadline())
             server.start_replication(self._topology.deadline())
@@ -410,31 +430,42 @@ class PromotionRunner:
     ) -> None:
         """Make `target`, which the metadata names as the source, writable once the cluster acknowledges its commits."""
         with self._topology.connect_for_changes(target) as server:
-            seen, status = self._topology.observe_again(leader_term, target, server)
-            if text := seen.why_not_source() or seen.why_source_doubted():  # it has lost data since it was named
-                raise CommandRejected(f"{text}. To replace it, run `kingbus source promote`")
-            with progress.step(Stage.RESET, target):
-                if status.upstream is not None:
-                    server.reset_replication(self._topology.deadline())
-            if status.has_lossy_flush and request is not None:
-                server.flush_commits(self._topology.deadline())
-                rest = "" if status.dialect.has_set_persist else ". Set that in its my.cnf too"
-                progress.warnings.append(f"set {FLUSH_AT_COMMIT} = 1 on {target}{rest}")
-            server.enable_semi_sync(self._topology.deadline())
-            with progress.step(Stage.CONNECT, target):
-                self._await_acknowledged(leader_term, target, server)
-            metadata = self._topology.metadata
-            safe = {} if status.other_readers else with_protected(metadata, target)
-            known = with_known_source(metadata, target, status)
-            self._topology.record(leader_term, safe | known | Metadata.next_sources.to(()))
-            try:
-                self._open(leader_term, target, server, progress)
-            except ServerDrained:  # end the promotion, so that another one can replace it
-                self._topology.record(leader_term, Metadata.writable.to(False))
-                progress.warnings.append(f"{target} takes no writes, because it {describe_drained(target)}")
-            if request is not None:  # last: a new leader must enable events
-                finished = FinishedPromotion(request.number, request.to, request.former, int(runtime.time()))
-                self._topology.record(leader_term, Metadata.last_promotion.to(finished), finished=request)
+            self._finish(leader_term, target, server, progress, request)
+
+    def _finish(
+        self,
+        leader_term: LeaderTerm,
+        target: Address,
+        server: ManagedServer,
+        progress: Progress,
+        request: Promotion | None,
+    ) -> None:
+        """Run the steps that follow the switch. `server` is a connection to `target`."""
+        seen, status = self._topology.observe_again(leader_term, target, server)
+        if text := seen.why_not_source() or seen.why_source_doubted():  # it has lost data since it was named
+            raise CommandRejected(f"{text}. To replace it, run `kingbus source promote`")
+        with progress.step(Stage.RESET, target):
+            if status.upstream is not None:
+                server.reset_replication(self._topology.deadline())
+        if status.has_lossy_flush and request is not None:
+            server.flush_commits(self._topology.deadline())
+            rest = "" if status.dialect.has_set_persist else ". Set that in its my.cnf too"
+            progress.warnings.append(f"set {FLUSH_AT_COMMIT} = 1 on {target}{rest}")
+        server.enable_semi_sync(self._topology.deadline())
+        with progress.step(Stage.CONNECT, target):
+            self._await_acknowledged(leader_term, target, server)
+        metadata = self._topology.metadata
+        safe = {} if status.other_readers else with_protected(metadata, target)
+        known = with_known_source(metadata, target, status)
+        self._topology.record(leader_term, safe | known | Metadata.next_sources.to(()))
+        try:
+            self._open(leader_term, target, server, progress)
+        except ServerDrained:  # end the promotion, so that another one can replace it
+            self._topology.record(leader_term, Metadata.writable.to(False))
+            progress.warnings.append(f"{target} takes no writes, because it {describe_drained(target)}")
+        if request is not None:  # last: a new leader must enable events
+            finished = FinishedPromotion(request.number, request.to, request.former, int(runtime.time()))
+            self._topology.record(leader_term, Metadata.last_promotion.to(finished), finished=request)
 
     def _open(self, leader_term: LeaderTerm, target: Address, server: ManagedServer, progress: Progress) -> None:
         """Let applications and scheduled events write to the source. Raises ServerDrained."""
@@ -458,9 +489,9 @@ class PromotionRunner:
         for _ in polling(_SEMI_SYNC_TIMEOUT, _POLL_INTERVAL):
             seen = self._topology.observe()
             if seen.is_acknowledging(target):
-                polled = server.poll()
+                gtids = server.gtids()
                 seen = self._topology.observe()
-                if seen.is_acknowledging(target) and not seen.errant_gtids(polled):
+                if seen.is_acknowledging(target) and not seen.errant_among(gtids):
                     return
             leader_term.check()
             status = seen.reader

@@ -80,7 +80,9 @@ logger = logging.getLogger(__name__)
 _QUERY_TIMEOUT: Final = 3.0
 _FIRST_RETRY: Final = 0.1
 _MAX_RETRY: Final = 5.0
-_POLL_INTERVAL: Final = 0.05
+_POLL_INTERVAL: Final = 0.005
+_FIRST_POLL_AFTER_PROMOTION: Final = 1.0
+"""Seconds. The reader has just read what the poll reads, and the poll would take time from the promotion."""
 REFUSAL_TIMEOUT: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
 FIRST_EVENT_TIMEOUT: Final = 15.0
@@ -443,7 +445,8 @@ class IngestManager:
         self._reading = _Reading(reader, leader_term, poll, totals)
         try:
             reader.start()
-            poll.start(reader, partial(self._after_poll, reader, recorder))
+            delay = _FIRST_POLL_AFTER_PROMOTION if switch is not None and switch.is_promotion else 0.0
+            poll.start(reader, partial(self._after_poll, reader, recorder), delay)
             with self._changed:
                 self._applied = not self._restart
                 self._changed.notify_all()

@@ -114,8 +114,9 @@ class SourcePoll:
         self._retention: tuple[str | None, BinlogRetention | None] = (None, None)  # after its server's identity
         self._unchecked = 0  # polls in a row that have not got as far as checking the server
 
-    def start(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None]) -> None:
-        threading.Thread(target=self._run, args=(reader, find_imports), name="source-poll", daemon=True).start()
+    def start(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None], delay: float = 0.0) -> None:
+        """Start the thread. It does not poll during the first `delay` seconds."""
+        threading.Thread(target=self._run, args=(reader, find_imports, delay), name="source-poll", daemon=True).start()
 
     def poll_now(self) -> None:
         """Poll at once: the reader has begun a file, as after a restart, or the source's replicas have changed."""
@@ -149,7 +150,8 @@ class SourcePoll:
             return replace(status, doubt=doubt, lag_seconds=status.lag_seconds or None)
         return status
 
-    def _run(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None]) -> None:
+    def _run(self, reader: SourceReader, find_imports: Callable[[ServerConnection], None], delay: float) -> None:
+        self._interrupter.stopped.wait(delay)
         pause, failing = INTERVAL, False
         while self._sleep(pause):
             pause, dump, current = INTERVAL, reader.tracker.connection, reader.status()

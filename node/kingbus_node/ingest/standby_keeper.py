@@ -104,11 +104,11 @@ class StandbyKeeper:
             self._session, self._due = None, time.monotonic() + _INTERVAL
             return session
 
-    def is_answered(self) -> bool:
+    def is_answered(self, timeout: float) -> bool:
         """Return whether the source answers on the session. That tells blocked logins from a server that hangs."""
         with self._lock:
             session = self._session
-            return session is not None and not session.reserves_threads and session.connection.ping(_PING_TIMEOUT)
+            return session is not None and not session.reserves_threads and session.connection.ping(timeout)
 
     def renew(self) -> bool:
         """Open a session with the current settings, and return whether that succeeded soon enough."""

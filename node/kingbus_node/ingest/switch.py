@@ -200,8 +200,10 @@ class SourceSwitcher:
         force: bool = False,
         accept_purged: bool = False,
         reset_log: bool = False,
+        is_promotion: bool = False,
+        has_newest: bool = False,
     ) -> None:
-        """Check the new source and start reading from it. Call this inside `paused`."""
+        """Check the new source and start reading from it. Call this inside `paused`. For the options, see `Switch`."""
         result = self._check_source(changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         state = self._log.state
         wanted = settings.after_switch(self._config, state.metadata, changes, result.missing)
@@ -209,7 +211,7 @@ class SourceSwitcher:
             wanted = replace(wanted, forced=())
         elif result.missing and isinstance(state.executed, MariadbState):
             wanted = replace(wanted, forced=(*wanted.forced, ForcedSwitch(result.missing, state.executed.to_json())))
-        switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
+        switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force, is_promotion, has_newest)
         reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
             raise CommandRejected(f"cannot replicate from the new source: {reason}. Nothing was changed")

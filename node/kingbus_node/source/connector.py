@@ -197,7 +197,8 @@ class Connector:
             plan = self._plan(connection, info, replica.server_id, known)
         if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
             info = with_purged(connection, info, extra)
-        if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
+        is_trusted = switch is not None and (switch.forced or switch.has_newest)
+        if plan.last_file is not None and plan.position is None and not is_trusted:
             # A dump by GTID alone would not notice if the same GTID is another transaction there.
             if info.group is not None and info.group.galera is not None:
                 refuse_drifted_member(log, info, extra)

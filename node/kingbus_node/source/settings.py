@@ -43,6 +43,9 @@ class Switch:
       timeouts.
     `accept_purged`: GTIDs that the source has purged and the log lacks count as executed and purged.
     `reset_log`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
+    `is_promotion`: applications are waiting for the switch.
+    `has_newest`: the server is known to have got the log's newest transaction from this cluster. That spares the check
+      for a reused GTID, for which the server reads its binlog up to that transaction.
     """
 
     settings: StoredSettings
@@ -50,6 +53,8 @@ class Switch:
     accept_purged: bool = False
     reset_log: bool = False
     forced: bool = False
+    is_promotion: bool = False
+    has_newest: bool = False
 
     def is_committed(self, metadata: Metadata) -> bool:
         return metadata.settings == self.settings

@@ -173,7 +173,8 @@ class _Mariadb(_Modelled, MariadbServer):
 
 
 class _Mysql(_Modelled, MysqlServer):
-    def reaches(self, endpoint, timeout=RESPONSE_TIMEOUT):
+    def reaches(self, endpoint, timeout=None):
+        timeout = timeout or RESPONSE_TIMEOUT
         network, origin = self.queries.network, self.queries.server.name
         other = network.servers[endpoint]
         is_heard = partial(network.scheduler.wait_until, lambda: network.is_heard(origin, other), timeout)

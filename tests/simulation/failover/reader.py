@@ -49,7 +49,7 @@ class Reader:
     def __init__(self, node):
         self._node, self._world, self._scheduler = node, node.world, node.world.scheduler
         self.metadata = MetadataWriter(node)
-        self.standby = SimpleNamespace(is_answered=lambda: self._world.network.is_heard(node.name, self._source()))
+        self.standby = SimpleNamespace(is_answered=lambda _: self._world.network.is_heard(node.name, self._source()))
         self._run, self._transactions = None, 0
         self.stop()
 

@@ -42,6 +42,9 @@ class ScriptedServer:
     def poll(self, **_):
         return self.status
 
+    def gtids(self):
+        return self.status.gtids
+
     def upstream(self):
         return self.status.upstream
 

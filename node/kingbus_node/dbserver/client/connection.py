@@ -77,6 +77,7 @@ _TLS_REQUEST: Final = 32
 """Length of the TLS request, which is a prefix of the longer handshake response."""
 
 _WAIT_INTERVAL: Final = 0.2  # seconds
+_TIMEOUT_TOLERANCE: Final = 0.02  # seconds
 _RESERVED_LENGTH: Final = 1024
 """The length to which the command after `ServerConnection.reserve_thread` is padded."""
 
@@ -360,8 +361,11 @@ class _Client(Connection):
         if sock is None or reader is None:
             return b""
         try:
-            self._current_timeout = None  # invalidate PyMySQL's cached timeout
-            sock.settimeout(max(0.001, self._deadline - time.monotonic()))
+            left = max(0.001, self._deadline - time.monotonic())
+            # Setting the timeout lets other threads run, and would do so twice for each row of a result.
+            if not (timeout := sock.gettimeout()) or abs(timeout - left) > _TIMEOUT_TOLERANCE:
+                self._current_timeout = None  # invalidate PyMySQL's cached timeout
+                sock.settimeout(left)
             return reader.read1(limit)
         except OSError as error:
             raise self._lost(f" ({error})") from error

@@ -19,6 +19,7 @@ from kingbus_node.dbserver.facts.binlog_status import read_binlog_status
 from kingbus_node.dbserver.facts.channels import ChannelStatus, read_channels
 from kingbus_node.dbserver.facts.drain import drained_sql, mark_sql, read_drained
 from kingbus_node.dbserver.facts.grants import read_grants
+from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.semi_sync import read_semi_sync
 from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.facts.variables import read_variables
@@ -153,6 +154,9 @@ class ManagedServer(ABC):
 
     def upstream(self) -> Upstream | None:
         return read_upstream(self._server)
+
+    def gtids(self) -> ServerGtids:
+        return read_gtids(self._server)
 
     def is_drained(self) -> bool:
         return read_drained(self._server)
@@ -332,8 +336,10 @@ class ManagedServer(ABC):
         """Undo `persist_fencing`."""
         return
 
-    def reaches(self, endpoint: Address, timeout: float = RESPONSE_TIMEOUT) -> bool:  # noqa: ARG002
-        """Return whether this server reaches another within `timeout` seconds. False on MariaDB, which cannot try."""
+    def reaches(self, endpoint: Address, timeout: int | None = None) -> bool:  # noqa: ARG002
+        """Return whether this server can reach another one. Always False on MariaDB, which has no way to test that.
+        `timeout`: the seconds after which the server itself is to give up.
+        """
         return False
 
     def _control_replication(self, deadline: float | None, statement: str) -> None:

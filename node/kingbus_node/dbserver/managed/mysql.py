@@ -8,6 +8,7 @@ from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.dialect import Options
+from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.channels import (
     CONNECTION_ERRORS,
     PROBE_CHANNEL,
@@ -20,6 +21,8 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
 
 _POLL_INTERVAL: Final = 0.05
+USUAL_PROBE_SECONDS: Final = RESPONSE_TIMEOUT + 2
+"""How long `reaches` takes for a silent server without a timeout. MySQL needs 2 s to stop a channel that connects."""
 
 
 class MysqlServer(ManagedServer):
@@ -34,25 +37,37 @@ class MysqlServer(ManagedServer):
     def unpersist_fencing(self, deadline: float | None = None) -> None:
         self.execute(deadline, "RESET PERSIST IF EXISTS super_read_only", "RESET PERSIST IF EXISTS offline_mode")
 
-    def reaches(self, endpoint: Address, timeout: float = RESPONSE_TIMEOUT) -> bool:
+    def reaches(self, endpoint: Address, timeout: int | None = None) -> bool:
         """Return whether this server reaches `endpoint`, using a temporary replication channel. The channel's user does
         not exist, so a refused login counts as reachable.
         """
         dialect = self.dialect
         target: Options = {"HOST": endpoint.host, "PORT": endpoint.port, "USER": PROBE_CHANNEL}
-        self.execute(
-            None,
-            dialect.change_source({**target, "CONNECT_RETRY": 1, "RETRY_COUNT": 1}, PROBE_CHANNEL),
-            dialect.start_replica(PROBE_CHANNEL, "IO_THREAD"),
-        )
+        self.execute(None, dialect.change_source({**target, "CONNECT_RETRY": 1, "RETRY_COUNT": 1}, PROBE_CHANNEL))
         try:
-            for _ in polling(timeout, _POLL_INTERVAL):
+            self._start_probe(timeout)
+            for _ in polling(RESPONSE_TIMEOUT, _POLL_INTERVAL):
                 for probe in read_channels(self._server, probe=True):
                     if probe.receiver_error.code:
                         return probe.receiver_error.code not in CONNECTION_ERRORS
             return False
         finally:
             self.execute(None, dialect.stop_replica(PROBE_CHANNEL), dialect.delete_channel(PROBE_CHANNEL))
+
+    def _start_probe(self, timeout: int | None) -> None:
+        """Start the temporary channel. Its only timeout is replica_net_timeout, which it reads once, as it starts."""
+        start = self.dialect.start_replica(PROBE_CHANNEL, "IO_THREAD")
+        if timeout is None:
+            self.execute(None, start)
+            return
+        own = int(self._server.required_value("SELECT @@GLOBAL.replica_net_timeout"))
+        restore = f"SET GLOBAL replica_net_timeout = {own}"
+        try:
+            # One batch, so that the server gets its own value back even if this node dies meanwhile.
+            self.execute(None, f"SET GLOBAL replica_net_timeout = {timeout}", start, "DO SLEEP(0.1)", restore)
+        except (QueryError, Refused):
+            self.execute(None, restore)
+            raise
 
     def reset_replication(self, deadline: float | None = None) -> None:
         self.stop_replication(deadline)

@@ -25,6 +25,7 @@ ADMIN_USER = "kingbus_admin"
 ADMIN_PASSWORD = "secret"
 
 _TIMEOUT = 120.0
+_SHORT_WAIT: Mapping[str, str] = {"after": "3s"}
 _DURABLE: Options = {FLUSH_AT_COMMIT.replace("_", "-"): 1, "sync-binlog": 1}
 
 START_FENCED: Mapping[Flavor, Options] = {
@@ -59,12 +60,12 @@ def accounts(binaries: ServerBinaries, *, rewinds: bool = False) -> list[str]:
 
 
 def failover_settings(
-    directory: Path, servers: Sequence[Server], ports: Sequence[int], mode: str, *, as_new_cluster: bool = False
+    directory: Path, servers: Sequence[Server], ports: Sequence[int], mode: str, waits: Mapping[str, str] = _SHORT_WAIT
 ) -> dict[str, object]:
     """Return the nodes' ``source`` settings for failover, and write the files that they name into `directory`.
 
     `ports` are where the nodes reach `servers`. The first server is the source; the others are candidates.
-    With `as_new_cluster`, a failover waits as long as in a new cluster. Otherwise it waits 3 s, also after a crash.
+    `waits` are the keys of ``source.failover`` that say when a failover begins.
     """
     directory.mkdir(parents=True, exist_ok=True)
     keys = [server.public_key for server in servers if server.public_key is not None]
@@ -72,7 +73,6 @@ def failover_settings(
     keys_file.write_text("".join(key.read_text() for key in keys))
     for name, text in (("administrator", ADMIN_USER), ("administrators-password", ADMIN_PASSWORD)):
         (directory / name).write_text(text)
-    waits = NEW_CLUSTER_WAITS if as_new_cluster else {"after": "3s"}
     failover = {
         "mode": mode,
         **waits,
@@ -89,7 +89,15 @@ class FailoverTopology:
     `app_port` is a port that forwards applications to the current source, as a load balancer would.
     """
 
-    def __init__(self, binaries: ServerBinaries, directory: Path, mode: str, cleanup: ExitStack) -> None:
+    def __init__(
+        self,
+        binaries: ServerBinaries,
+        directory: Path,
+        mode: str,
+        cleanup: ExitStack,
+        other_waits: Mapping[str, str] | None = None,
+    ) -> None:
+        """`other_waits`: keys of ``source.failover`` that differ from those of a new cluster."""
         options = {**START_FENCED[binaries.flavor], **PARALLEL_APPLY[binaries.flavor]}
         self.servers = [
             cleanup.enter_context(Server(binaries, directory / name, server_id=number, options=options))
@@ -98,7 +106,8 @@ class FailoverTopology:
         source, replica = self.servers
         source.sql(*accounts(binaries))
         ports = [server.port for server in self.servers]
-        settings = failover_settings(directory, self.servers, ports, mode, as_new_cluster=True)
+        waits = {**NEW_CLUSTER_WAITS, **(other_waits or {})}
+        settings = failover_settings(directory, self.servers, ports, mode, waits)
         self.cluster = cleanup.enter_context(three_nodes(source, directory, {"source": settings}))
         replica_proxy = Forwarder(self._ready_node)
         cleanup.callback(replica_proxy.close)

@@ -1,0 +1,102 @@
+"""A crashed source is replaced after `crashed_after`. One that shuts down keeps the wait of `after`."""
+
+from __future__ import annotations
+
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from support.failover.plain_restarts import restart_source, start_topology, wait_commits, wait_watched
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
+
+from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.errors import Disconnected, ServerError, Stopped
+from kingbus_node.dbserver.managed.connect import connect_admin
+from kingbus_node.dbserver.managed.crashes import await_crash
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import Ledger
+from kingbus_node.util.addresses import Address
+
+
+def long(*values):
+    return pytest.param(*values, marks=pytest.mark.long)
+
+
+def settings_for(server, **changes):
+    login = {"endpoints": [f"127.0.0.1:{server.port}"], "user": "root", "get_public_key": True}
+    return SourceSettings.model_validate(login | changes)
+
+
+@pytest.mark.parametrize(
+    ("release", "options", "compression"),
+    [
+        (MYSQL, {}, "uncompressed"),
+        (MARIADB, {"thread-handling": "pool-of-threads"}, "zlib"),
+        long(MYSQL_8_0, {}, "zstd"),
+        long("mysql-9.7", {}, "uncompressed"),
+        long("mariadb-11.8", {}, "uncompressed"),
+    ],
+)
+def test_only_the_death_of_the_process_counts_as_a_crash(pool, release, options, compression):
+    server = pool.new_server(release, options).start()
+    settings = settings_for(server, compression=[compression])
+
+    def kill_session():
+        session = server.value("SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%'")
+        server.sql(f"KILL {session}")
+
+    def watch_during(event):
+        with ThreadPoolExecutor(1) as threads:
+            watching = threads.submit(await_crash, settings.endpoints[0], settings, lambda: True)
+            wait_watched(server)
+            event()
+            return watching.exception(60)
+
+    assert isinstance(watch_during(kill_session), ServerError)
+    assert isinstance(watch_during(server.stop), ServerError)
+    server.start()
+    assert watch_during(server.kill) is None
+    with pytest.raises(Disconnected):
+        await_crash(settings.endpoints[0], settings, lambda: True)
+
+
+@pytest.mark.long
+def test_watching_for_a_crash_ends_on_request(pool):
+    settings = settings_for(pool.new_server(MARIADB, {}).start())
+    with pytest.raises(Stopped):
+        await_crash(settings.endpoints[0], settings, lambda: False)
+
+
+@pytest.mark.parametrize("release", [MARIADB, long(MYSQL), long(MYSQL_8_0), long("mariadb-11.8")])
+def test_restart_keeps_the_source_and_a_crash_replaces_it(release, tmp_path):
+    with ExitStack() as cleanup:
+        topology = start_topology(release, tmp_path, cleanup)
+        source, candidate = topology.servers
+        with Ledger(topology.app_port, APPLICATION, pause=0.1) as ledger:
+            wait_commits(ledger)
+            restart_source(topology, ledger)
+            wait_watched(source)
+            source.kill()
+            wait_until(lambda: topology.source() is candidate, 90, "the failover", interval=0.1)
+            wait_commits(ledger)
+        assert ledger.lost_commits(candidate) == []
+        assert topology.cluster.wait_leader().status()["last_failover"]["reason"].endswith("has crashed")
+
+
+@pytest.mark.parametrize("release", [MYSQL, long(MYSQL_8_0)])
+def test_hurried_probe_tells_a_frozen_server_and_keeps_the_candidates_timeout(pool, release):
+    candidate = pool.new_server(release, {"replica-net-timeout": 45}).start()
+    source = pool.new_server(MARIADB, {}).start()
+    settings, address = settings_for(candidate), Address("127.0.0.1", source.port)
+    with connect_admin(settings.endpoints[0], settings, "") as admin:
+        assert admin.reaches(address, timeout=2)
+        os.kill(source.pid, signal.SIGSTOP)
+        try:
+            assert not admin.reaches(address, timeout=1)
+        finally:
+            os.kill(source.pid, signal.SIGCONT)
+    assert candidate.value("SELECT @@GLOBAL.replica_net_timeout") == 45
+    assert candidate.sql("SHOW REPLICA STATUS") == []

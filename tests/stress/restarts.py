@@ -1,0 +1,50 @@
+"""``make restarts``: restart the source under load, without a drain. No restart may pass for a crash.
+
+The cluster has ``crashed_after: 1s``. In the end the source is killed, which must be seen as a crash, and the new
+source must have every commit that a client saw succeed. Example: ``--rounds 50 --flavor mariadb``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+from support.failover.plain_restarts import crashes_seen, restart_source, start_topology, wait_commits, wait_watched
+from support.servers.chain import SOURCE
+from support.servers.long_runs import progress_printer
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.releases import RELEASES
+from kingbus_node.demo.workload.ledger import Ledger
+
+
+def main() -> None:
+    """Run the command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=50)
+    parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--release", choices=RELEASES, help="default: mysql-8.4 or mariadb-10.11, by --flavor")
+    parser.add_argument("--pause", type=float, default=0.05, help="seconds between two commits of a client")
+    args = parser.parse_args()
+    release = args.release or SOURCE[args.flavor]
+    log = progress_printer()
+    with tempfile.TemporaryDirectory(prefix="kingbus-restarts-") as directory, ExitStack() as cleanup:
+        topology = start_topology(release, Path(directory), cleanup)
+        source, candidate = topology.servers
+        with Ledger(topology.app_port, APPLICATION, pause=args.pause) as ledger:
+            for number in range(1, args.rounds + 1):
+                restart_source(topology, ledger)
+                log(f"restart {number} of {args.rounds} on {release}: no failover")
+            wait_watched(source)
+            source.kill()
+            wait_commits(ledger)
+        assert crashes_seen(topology) == 1
+        assert ledger.lost_commits(candidate) == []
+        log(f"only the final kill caused a failover, and none of {ledger.evidence['OK']} commits is lost")
+
+
+if __name__ == "__main__":
+    main()

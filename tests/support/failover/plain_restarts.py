@@ -1,0 +1,47 @@
+"""A cluster that reaches its servers without a proxy, whose source is shut down and started again without a drain."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import FailoverTopology
+from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import Ledger
+
+
+def start_topology(release: str, directory: Path, cleanup: ExitStack) -> FailoverTopology:
+    """Start a cluster in which only the wait after a crash is short enough to end in a failover."""
+    waits = {"after": "1h", "stalled_after": "1h"}
+    topology = FailoverTopology(ensure(release), directory, "automatic", cleanup, waits)
+    Ledger.create(topology.servers[0])
+    return topology
+
+
+def wait_watched(source: Server) -> None:
+    """Wait until the leader would see the source crash, with seconds left before its next statement begins."""
+    watching = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%' AND TIME BETWEEN 1 AND 2"
+    wait_until(lambda: source.sql(watching), 90, "the leader to watch for a crash", interval=0.1)
+
+
+def wait_commits(ledger: Ledger) -> None:
+    before = ledger.progress
+    wait_until(lambda: ledger.progress > before + 1, 120, "all clients to write", interval=0.05)
+
+
+def crashes_seen(topology: FailoverTopology) -> int:
+    return sum(node.log.read_text().count("seems to have crashed") for node in topology.cluster.nodes)
+
+
+def restart_source(topology: FailoverTopology, ledger: Ledger) -> None:
+    """Restart the source under the writes of `ledger`, and check that this did not pass for a crash."""
+    source = topology.servers[0]
+    wait_watched(source)
+    source.stop()
+    source.start()
+    wait_commits(ledger)
+    topology.wait_protected()
+    assert crashes_seen(topology) == 0
+    assert topology.source() is source
