@@ -116,7 +116,8 @@ def _unpack_node(cache: Path, directory: Path) -> None:
 def _build_coredns(cache: Path, directory: Path) -> None:
     module = cache / f"coredns-{COREDNS}"
     module.mkdir(exist_ok=True)
-    (module / "go.mod").write_text(f"module dns\nrequire github.com/coredns/coredns v{COREDNS}\n")
+    # Without a version of Go, it would fetch the go.mod of every release in the whole graph: many thousands.
+    (module / "go.mod").write_text(f"module dns\ngo 1.25.0\nrequire github.com/coredns/coredns v{COREDNS}\n")
     imports = "".join(f'\t_ "github.com/coredns/coredns/plugin/{name}"\n' for name in _COREDNS_PLUGINS)
     directives = "".join(f'"{name}", ' for name in _COREDNS_PLUGINS)
     (module / "main.go").write_text(
@@ -125,7 +126,6 @@ def _build_coredns(cache: Path, directory: Path) -> None:
         f"{imports})\n\n"
         f"func main() {{\n\tdnsserver.Directives = []string{{{directives}}}\n\tcoremain.Run()\n}}\n"
     )
-    _go(module, "mod", "tidy", "-e")
     _log("building coredns; this takes a minute or two, once")
     _build(module, directory / "coredns")
 
