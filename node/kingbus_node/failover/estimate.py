@@ -11,7 +11,7 @@ from kingbus_node.failover.faults import crash_wait
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
 
-PROMOTION_SECONDS: Final = 0.5
+PROMOTION_SECONDS: Final = 0.8
 """How long it takes to promote a candidate that has caught up, and to route applications to it."""
 
 

@@ -103,7 +103,7 @@ def heartbeat_period(settings: SourceSettings) -> float:
 def reader_must_reconnect(old: SourceSettings, new: SourceSettings) -> bool:
     """Return whether a change concerns the binlog connection, whose restart pauses commits for a moment."""
     is_toggled = (old.failover.mode == "off") != (new.failover.mode == "off")
-    if is_toggled or heartbeat_period(old) != heartbeat_period(new):
+    if is_toggled or heartbeat_period(new) < heartbeat_period(old):
         return True
     return old.model_copy(update={"failover": new.failover}) != new
 

@@ -90,3 +90,21 @@ def test_frozen_source_is_replaced_within_two_seconds_of_the_setting(world, afte
     world.db1.is_paused = True
     world.disturb("db1 hangs")
     assert after - 1 <= seconds_until_replaced(world, world.db1) <= after + 2
+
+
+@simulated(BOTH)
+def test_newest_transaction_is_trusted_only_on_a_replica_that_was_seen_without_it(world):
+    def has_applied_newest():
+        return world.controller.topology.observe().has_applied_newest(world.db2.address)
+
+    world.commit()
+    world.sleep()
+    assert has_applied_newest()
+
+    world.network.cuts.append(([world.db1.name], [node.name for node in world.nodes]))  # so the log stays as it is
+    world.crash(world.db2)
+    world.sleep()
+    world.db2.start()
+    world.sleep(4)
+    assert world.controller.topology.observe().status(world.db2.address) is not None
+    assert not has_applied_newest()

@@ -169,10 +169,12 @@ def test_config_map_is_followed_through_its_symbolic_links(tmp_path):
 @pytest.mark.parametrize(
     ("change", "reader", "poller"),
     [
-        ({"failover": {"mode": "automatic", "after": 3, "candidates": ["db3"], "rejoin": "clean"}}, False, False),
+        ({"failover": {"mode": "automatic", "after": 6, "candidates": ["db3"], "rejoin": "clean"}}, False, False),
         ({"endpoints": ["db2"], "failover": {"mode": "manual", "candidates": ["db1"]}}, False, False),
         ({"failover": {"mode": "off"}}, True, False),
         ({"failover": {"mode": "manual", "admin_user_file": "users.yaml"}}, False, True),
+        ({"failover": {"mode": "automatic", "after": "1h", "crashed_after": "1s"}}, False, False),
+        ({"failover": {"mode": "automatic", "after": "1s"}}, True, False),  # it needs more frequent heartbeats
         ({"public_key_file": "users.yaml"}, True, True),
     ],
 )
