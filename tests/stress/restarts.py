@@ -7,13 +7,11 @@ source must have every commit that a client saw succeed. Example: ``--rounds 50 
 from __future__ import annotations
 
 import argparse
-import tempfile
 from contextlib import ExitStack
-from pathlib import Path
 
 from support.failover.plain_restarts import crashes_seen, restart_source, start_topology, wait_commits, wait_watched
 from support.servers.chain import SOURCE
-from support.servers.long_runs import progress_printer
+from support.servers.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION
@@ -31,8 +29,8 @@ def main() -> None:
     args = parser.parse_args()
     release = args.release or SOURCE[args.flavor]
     log = progress_printer()
-    with tempfile.TemporaryDirectory(prefix="kingbus-restarts-") as directory, ExitStack() as cleanup:
-        topology = start_topology(release, Path(directory), cleanup)
+    with temporary_pool("restarts", lean=True) as pool, ExitStack() as cleanup:
+        topology = start_topology(release, pool.directory, cleanup)
         source, candidate = topology.servers
         with Ledger(topology.app_port, APPLICATION, pause=args.pause) as ledger:
             for number in range(1, args.rounds + 1):

@@ -257,7 +257,7 @@ class Observation:
     def has_applied_newest(self, endpoint: Address) -> bool:
         """Return whether a server that has the whole log got the end of it as a replica, while it was being polled."""
         first_gtids, log_gtids = self.poll(endpoint).first_gtids, self.state.executed
-        return first_gtids is not None and log_gtids is not None and first_gtids.lacks(log_gtids)
+        return first_gtids is not None and log_gtids is not None and bool(first_gtids.lacks(log_gtids))
 
     def is_detached(self, status: PolledServer) -> bool:
         return status.upstream is None or bool(self.errant_gtids(status))

@@ -95,7 +95,7 @@ class Session(RealExecutor):
 
     table = query
 
-    def run(self, *statements):
+    def run(self, *statements, timeout=None):
         """The server runs a batch whenever it arrives, even if its sender has given up or died."""
         if self._is_closed:
             raise Disconnected("the connection is closed")
@@ -120,7 +120,7 @@ class Session(RealExecutor):
             self.network.note(f"a statement to {self.server.name} {what}: {statements[-1][:50]}")
         scheduler.spawn(deliver, scheduler.outside)
         self.network.on_request(self)
-        if not answered.wait(self._timeout) or trouble == "lost" or self.is_lost:
+        if not answered.wait(timeout or self._timeout) or trouble == "lost" or self.is_lost:
             self.close()
             raise Disconnected("lost the connection")
         if errors:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
+
+from pymysql import OperationalError
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import FailoverTopology
@@ -23,7 +25,13 @@ def start_topology(release: str, directory: Path, cleanup: ExitStack) -> Failove
 def wait_watched(source: Server) -> None:
     """Wait until the leader would see the source crash, with seconds left before its next statement begins."""
     watching = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%' AND TIME BETWEEN 1 AND 2"
-    wait_until(lambda: source.sql(watching), 90, "the leader to watch for a crash", interval=0.1)
+
+    def is_watched() -> bool:
+        with suppress(OperationalError):  # a fence ends this session too
+            return bool(source.sql(watching))
+        return False
+
+    wait_until(is_watched, 90, "the leader to watch for a crash", interval=0.3)
 
 
 def wait_commits(ledger: Ledger) -> None:

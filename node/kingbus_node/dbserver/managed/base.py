@@ -44,6 +44,8 @@ from kingbus_node.util.wakeup import Wakeup
 
 RESPONSE_TIMEOUT: Final = 3.0
 """Timeout in seconds for a server's response. All queries in this module are cheap."""
+START_TIMEOUT: Final = 20.0
+"""Timeout in seconds for START REPLICA. MySQL starts its workers one after the other, and each syncs a table."""
 LOCK_WAIT_TIMEOUT: Final = 2
 """Seconds that setting read_only waits for commits in progress."""
 ER_LOCK_WAIT_TIMEOUT: Final = 1205
@@ -95,7 +97,7 @@ class ManagedServer(ABC):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def execute(self, deadline: float | None, *statements: str) -> None:
+    def execute(self, deadline: float | None, *statements: str, timeout: float | None = None) -> None:
         """Run the statements as one batch, or none of them if `deadline` has passed when the server receives it."""
         batch = list(statements)
         if deadline is not None:
@@ -107,7 +109,7 @@ class ManagedServer(ABC):
             condition = f"UNIX_TIMESTAMP(NOW(6)) < {clock + left:.6f}"
             batch.insert(0, f"SET SESSION sql_mode = IF({condition}, @@SESSION.sql_mode, 'too late')")
         try:
-            self._server.run(*batch)
+            self._server.run(*batch, timeout=timeout)
         except QueryError as error:
             if error.code == _ER_WRONG_VALUE_FOR_VAR and "too late" in error.text:
                 raise DeadlineMissedError(_LATE) from error
@@ -342,12 +344,12 @@ class ManagedServer(ABC):
         """
         return False
 
-    def _control_replication(self, deadline: float | None, statement: str) -> None:
+    def _control_replication(self, deadline: float | None, statement: str, timeout: float | None = None) -> None:
         """Run a statement that stops or starts replication, unless it would queue up behind an earlier stop."""
         if waiting := describe_running_stop(self._server, self.cluster):
             raise StillStopping(waiting)
         try:
-            self.execute(deadline, statement)
+            self.execute(deadline, statement, timeout=timeout)
         except Disconnected as error:
             if self._reconnect is None:
                 raise
@@ -356,19 +358,19 @@ class ManagedServer(ABC):
             self._server, self.cluster = self._reconnect()
             if waiting := describe_running_stop(self._server, self.cluster):
                 raise StillStopping(waiting) from error
-            self.execute(deadline, statement)
+            self.execute(deadline, statement, timeout=timeout)
 
     def stop_replication(self, deadline: float | None = None) -> None:
         self._control_replication(deadline, f"STOP {self.dialect.all_channels}")
 
     def start_replication(self, deadline: float | None = None) -> None:
-        self._control_replication(deadline, f"START {self.dialect.all_channels}")
+        self._control_replication(deadline, f"START {self.dialect.all_channels}", START_TIMEOUT)
 
     def stop_applier(self, channel: str, deadline: float | None = None) -> None:
         self._control_replication(deadline, self.dialect.stop_replica(channel, "SQL_THREAD"))
 
     def start_applier(self, channel: str, deadline: float | None = None) -> None:
-        self._control_replication(deadline, self.dialect.start_replica(channel, "SQL_THREAD"))
+        self._control_replication(deadline, self.dialect.start_replica(channel, "SQL_THREAD"), START_TIMEOUT)
 
     @abstractmethod
     def reset_replication(self, deadline: float | None = None) -> None:

@@ -15,7 +15,7 @@ from kingbus_node.dbserver.facts.channels import (
     read_channels,
     supported_options,
 )
-from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT, ManagedServer
+from kingbus_node.dbserver.managed.base import RESPONSE_TIMEOUT, START_TIMEOUT, ManagedServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.waiting import polling
@@ -79,7 +79,7 @@ class MysqlServer(ManagedServer):
         security = "SSL" if upstream.tls else "GET_PUBLIC_KEY"
         options = {**account, "AUTO_POSITION": 1, security: 1, **supported_options(dialect, upstream.options)}
         self.stop_replication(deadline())
-        self.execute(deadline(), dialect.change_source(options), dialect.start_replica())
+        self.execute(deadline(), dialect.change_source(options), dialect.start_replica(), timeout=START_TIMEOUT)
 
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
         # The applier keeps running, so the relay log is kept, and a long transaction delays nothing.
@@ -90,7 +90,9 @@ class MysqlServer(ManagedServer):
         if not channel.by_gtid and channel.received.file:  # a new address would reset the position
             options |= {"LOG_FILE": channel.received.file, "LOG_POS": channel.received.offset}
         # Start both threads: a promotion may have stopped the applier too.
-        self.execute(deadline(), dialect.change_source(options, name), dialect.start_replica(name))
+        self.execute(
+            deadline(), dialect.change_source(options, name), dialect.start_replica(name), timeout=START_TIMEOUT
+        )
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         return self._server.required_value(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"

@@ -6,12 +6,21 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from kingbus_node.api.failover import Protection
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.dbserver.dba.privileges import rewind_privileges
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, OPTIONAL_GRANT
 from kingbus_node.dbserver.managed.status import MARIADB_START_FENCED
-from kingbus_node.dbserver.parallel_apply import DEPENDENCY_TRACKING, MARIADB_THREADS, MYSQL_WORKERS, THREADS, WORKERS
+from kingbus_node.dbserver.parallel_apply import (
+    DEPENDENCY_TRACKING,
+    MARIADB_QUEUE,
+    MARIADB_THREADS,
+    MYSQL_WORKERS,
+    QUEUE,
+    THREADS,
+    WORKERS,
+)
 from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
@@ -35,7 +44,7 @@ START_FENCED: Mapping[Flavor, Options] = {
 """Options for servers that only Kingbus makes writable. On MySQL, Kingbus persists the fencing settings itself."""
 PARALLEL_APPLY: Mapping[Flavor, Options] = {
     Flavor.MYSQL: {WORKERS: MYSQL_WORKERS, f"loose-{DEPENDENCY_TRACKING}": "WRITESET"},  # only 8.0 has the second
-    Flavor.MARIADB: {THREADS: MARIADB_THREADS},
+    Flavor.MARIADB: {THREADS: MARIADB_THREADS, QUEUE: MARIADB_QUEUE},
 }
 """Options with which a candidate keeps pace, as after ``kingbus source prepare``."""
 NEW_CLUSTER_WAITS: Mapping[str, str] = {"crashed_after": "1s"}
@@ -132,7 +141,13 @@ class FailoverTopology:
 
     def wait_protected(self) -> None:
         """Wait until the source can fail without losing an acknowledged commit."""
-        wait_until(self._is_protected, _TIMEOUT, "the source to be protected", interval=0.1)
+        wait_until(
+            self._is_protected,
+            _TIMEOUT,
+            "the source to be protected",
+            interval=0.1,
+            found=lambda: str(self._protection()),
+        )
 
     def post(self, path: str, body: Mapping[str, object]) -> tuple[int, Mapping[str, object]]:
         """POST a command to a running node, and return the response's status and body."""
@@ -140,9 +155,12 @@ class FailoverTopology:
         return status, response if isinstance(response, dict) else {}
 
     def _is_protected(self) -> bool:
+        protection = self._protection()
+        return protection is not None and protection.state == "protected"
+
+    def _protection(self) -> Protection | None:
         leader = self.cluster.leader()
-        protected = None if leader is None else leader.local_status().protected
-        return protected is not None and protected.state == "protected"
+        return None if leader is None else leader.local_status().protected
 
     def _source_address(self) -> tuple[str, int] | None:
         source = self.source()
