@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from support.failover.plain_restarts import restart_source, start_topology, wait_commits, wait_watched
+from support.failover.plain_restarts import is_watched, restart_source, start_topology, wait_commits, wait_settled
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
 
 from kingbus_node.config.schema import SourceSettings
@@ -51,7 +51,7 @@ def test_only_the_death_of_the_process_counts_as_a_crash(pool, release, options,
     def watch_during(event):
         with ThreadPoolExecutor(1) as threads:
             watching = threads.submit(await_crash, settings.endpoints[0], settings, lambda: True)
-            wait_watched(server)
+            wait_until(lambda: is_watched(server), 60, "the statement to run", interval=0.1)
             event()
             return watching.exception(60)
 
@@ -78,7 +78,7 @@ def test_restart_keeps_the_source_and_a_crash_replaces_it(release, tmp_path):
         with Ledger(topology.app_port, APPLICATION, pause=0.1) as ledger:
             wait_commits(ledger)
             restart_source(topology, ledger)
-            wait_watched(source)
+            assert wait_settled(topology) is source
             source.kill()
             wait_until(lambda: topology.source() is candidate, 90, "the failover", interval=0.1)
             wait_commits(ledger)

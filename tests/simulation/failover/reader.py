@@ -122,7 +122,7 @@ class Reader:
             if (is_heard and session.is_lost) or silence > 3 * HEARTBEAT:
                 raise Disconnected("lost the connection")
             self._report(SourceState.CONNECTED, server, semi_sync=semi_sync, is_silent=silence > patience)
-            if semi_sync:
+            if semi_sync and term is self._world.raft.term:  # a former leader can commit nothing that it reads
                 self._world.checks.acknowledged = server
             if is_heard:
                 server.acknowledge(logged)

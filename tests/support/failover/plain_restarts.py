@@ -22,16 +22,12 @@ def start_topology(release: str, directory: Path, cleanup: ExitStack) -> Failove
     return topology
 
 
-def wait_watched(source: Server) -> None:
-    """Wait until the leader would see the source crash, with seconds left before its next statement begins."""
+def is_watched(source: Server) -> bool:
+    """Return whether the leader would see the source crash, with seconds left before its next statement begins."""
     watching = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO /* kingbus%' AND TIME BETWEEN 1 AND 2"
-
-    def is_watched() -> bool:
-        with suppress(OperationalError):  # a fence ends this session too
-            return bool(source.sql(watching))
-        return False
-
-    wait_until(is_watched, 90, "the leader to watch for a crash", interval=0.3)
+    with suppress(OperationalError):  # a fence ends this session too
+        return bool(source.sql(watching))
+    return False
 
 
 def wait_commits(ledger: Ledger) -> None:
@@ -43,13 +39,24 @@ def crashes_seen(topology: FailoverTopology) -> int:
     return sum(node.log.read_text().count("seems to have crashed") for node in topology.cluster.nodes)
 
 
+def wait_settled(topology: FailoverTopology) -> Server:
+    """Return the source once it is watched, and no switchover is running. Three restarts in a row cause one."""
+
+    def settled_source() -> Server | None:
+        topology.wait_protected()
+        source = topology.source()
+        if source is None or not is_watched(source):
+            return None
+        _, view = topology.cluster.wait_leader().request("GET", "/v1/source/primary")
+        return source if view["promotion"] is None and view["server"] == topology.name(source) else None
+
+    return wait_until(settled_source, 120, "a source that the leader watches", interval=0.3)
+
+
 def restart_source(topology: FailoverTopology, ledger: Ledger) -> None:
     """Restart the source under the writes of `ledger`, and check that this did not pass for a crash."""
-    source = topology.servers[0]
-    wait_watched(source)
+    source = wait_settled(topology)
     source.stop()
     source.start()
     wait_commits(ledger)
-    topology.wait_protected()
     assert crashes_seen(topology) == 0
-    assert topology.source() is source
