@@ -16,10 +16,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from kingbus_node.dbserver.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.facts.channels import read_channels
-from kingbus_node.dbserver.facts.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.facts.variables import Variables, read_persisted, read_set_since_start, read_variables
 from kingbus_node.dbserver.markers import RESTART_MARK
 from kingbus_node.dbserver.parallel_apply import (

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.chosen_settings import read_chosen
 from kingbus_node.dbserver.dba.login import Login
 from kingbus_node.dbserver.dba.observer import Observer
 from kingbus_node.dbserver.dba.parallel_setup import restore_parallel_apply, run_set_up, set_up_parallel_apply
@@ -15,7 +16,6 @@ from kingbus_node.dbserver.dba.privileges import Job
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dba.settings import working_settings
 from kingbus_node.dbserver.facts.channels import read_channels
-from kingbus_node.dbserver.facts.chosen_settings import read_chosen
 from kingbus_node.dbserver.facts.variables import read_persisted, read_variables
 from kingbus_node.dbserver.markers import INSTALL_LOCK
 from kingbus_node.dbserver.parallel_apply import (

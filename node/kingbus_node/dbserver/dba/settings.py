@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from kingbus_node.dbserver.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import LOCK_WAIT_TIMEOUT, DbaSession
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import QueryError, Refused
-from kingbus_node.dbserver.facts.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.parallel_apply import THREADS, WORKERS
 from kingbus_node.store.source_variables import SourceVariables
