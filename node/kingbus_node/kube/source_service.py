@@ -4,7 +4,7 @@ As in `leader_service`, each patch is conditional and carries the Raft term, so 
 later one. An IP address is added only after the leader has identified the server at it: a recreated pod may be empty,
 and connections stay on it when the slice changes. DNS can only take an address away, which another pod may get next.
 
-An empty Service costs up to two seconds. kube-proxy applies one change a second, so the next address has to wait. And
+An empty Service delays the clients. kube-proxy applies one change a second, so the next address has to wait. And
 it refuses clients by ICMP, which the kernel limits to one message a second, so their next attempts hang for a second.
 The address of a crashed source therefore stays for a moment if its successor is due, but only while it refuses
 connections, and so leads to no server.
