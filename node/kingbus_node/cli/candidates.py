@@ -146,7 +146,7 @@ def tune_candidate(job: JobOptions, server: Address, form: Format) -> None:
     with job.running(server) as context:
         changed = tune.tune_candidate(context, tune.TuneRequest(server)).changed
         settings = ", ".join(f"{name} = {value}" for name, value in changed.items())
-        line = f"{server} now has {settings}." if changed else f"{server} keeps its settings for parallel apply."
+        line = f"{server} now has {settings}." if changed else f"{server} needs no change for parallel apply."
         fields = {"server": str(server), "action": "tuned" if changed else "unchanged", "settings": dict(changed)}
         print_outcome(fields, [] if job.dry_run else [line], form, dry_run=job.dry_run)
 

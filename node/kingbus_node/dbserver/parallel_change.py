@@ -30,6 +30,7 @@ from kingbus_node.dbserver.parallel_apply import (
     THREADS,
     WORKERS,
     default_settings,
+    has_few_workers,
     known_settings,
     parallel_settings,
 )
@@ -56,11 +57,14 @@ class Original(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ParallelChange:
-    """New `values` for variables, and the statements that set them. `originals` has the values that they replace."""
+    """New `values` for variables, and the statements that set them. `originals` has the values that they replace.
+    `keeps_few_workers`: the server will still apply slowly, because the DBA has chosen that.
+    """
 
     values: Mapping[str, str] = field(default_factory=dict)
     statements: Sequence[str] = ()
     originals: Mapping[str, Original] = field(default_factory=dict)
+    keeps_few_workers: bool = False
 
     def run(self, server: Queries, execute: Callable[..., None]) -> None:
         """Make the change, and restart the appliers that are running, because they read their settings only then.
@@ -89,7 +93,7 @@ def plan_set_up(server: Queries, *, overrides: bool = False) -> ParallelChange:
     dialect = server.dialect
     variables = read_variables(server, (*PARALLEL_VARIABLES, RECORD_VARIABLE))
     if not parallel_settings(dialect, variables, overrides=overrides):
-        return ParallelChange()
+        return ParallelChange(keeps_few_workers=has_few_workers(dialect, variables))
     chosen = read_chosen(server)
     values = parallel_settings(dialect, variables, chosen, overrides=overrides)
     persisted = read_persisted(server)
@@ -99,7 +103,7 @@ def plan_set_up(server: Queries, *, overrides: bool = False) -> ParallelChange:
     if values and dialect.has_set_persist and _may_record(variables, persisted):
         record = _encode_record(_decode_record(dialect, persisted) | originals)
         statements.insert(0, _set("PERSIST_ONLY", RECORD_VARIABLE, record))
-    return ParallelChange(values, statements, originals)
+    return ParallelChange(values, statements, originals, has_few_workers(dialect, variables.updated(values)))
 
 
 def plan_restoration(server: Queries) -> ParallelChange:

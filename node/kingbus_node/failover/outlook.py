@@ -131,6 +131,8 @@ def warnings(seen: Observation) -> Iterator[str]:
             yield f"{endpoint} {describe_unsynced_binlog(poll.current.dialect)}"
         if seen.awaits_xa(endpoint):
             yield describe_awaited_xa(endpoint, seen.source)
+    if text := _describe_suspended_crash_wait(seen):
+        yield text
     for endpoint in seen.promotable():
         if seen.poll(endpoint).is_behind:
             yield f"{endpoint} is more than {MAX_LAG:g} s behind: {BEHIND}"
@@ -139,6 +141,16 @@ def warnings(seen: Observation) -> Iterator[str]:
             yield f"{endpoint} {describe_few_workers(endpoint)}"
     if len(stale := login_problems(seen)) < len(seen.promotable()):
         yield from stale
+
+
+def _describe_suspended_crash_wait(seen: Observation) -> str:
+    limits = seen.config.source.failover
+    if limits.mode != "automatic" or limits.crashed_after is None or crash_wait(seen) <= limits.crashed_after:
+        return ""
+    return (
+        "there were two failovers in a row, so a crash would now get the wait of source.failover.after. That ends "
+        f"once {seen.source} has taken commits for {seen.metadata.probation.seconds} s"
+    )
 
 
 def describe_awaited_xa(endpoint: Address, source: Address) -> str:

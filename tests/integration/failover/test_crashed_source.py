@@ -78,6 +78,7 @@ def test_restart_keeps_the_source_and_a_crash_replaces_it(release, tmp_path):
         with Ledger(topology.app_port, APPLICATION, pause=0.1) as ledger:
             wait_commits(ledger)
             restart_source(topology, ledger)
+            topology.wait_protected()
             assert wait_settled(topology) is source
             source.kill()
             wait_until(lambda: topology.source() is candidate, 90, "the failover", interval=0.1)
@@ -88,10 +89,11 @@ def test_restart_keeps_the_source_and_a_crash_replaces_it(release, tmp_path):
 
 @pytest.mark.parametrize("release", [MYSQL, long(MYSQL_8_0)])
 def test_hurried_probe_tells_a_frozen_server_and_keeps_the_candidates_timeout(pool, release):
-    candidate = pool.new_server(release, {"replica-net-timeout": 45}).start()
+    candidate = pool.new_server(release, {"replica-net-timeout": 45, "wait-timeout": 20}).start()
     source = pool.new_server(MARIADB, {}).start()
     settings, address = settings_for(candidate), Address("127.0.0.1", source.port)
     with connect_admin(settings.endpoints[0], settings, "") as admin:
+        assert admin.queries.value("SELECT @@wait_timeout") == "3600"
         assert admin.reaches(address, timeout=2)
         os.kill(source.pid, signal.SIGSTOP)
         try:

@@ -76,7 +76,10 @@ def test_short_wait_holds_if_the_crashed_sources_address_falls_silent(world):
 @simulated(BOTH, mode="automatic")
 def test_third_crash_in_a_row_gets_the_long_wait(world):
     set_waits(world)
+    assert not world.controller.view().warnings
     world.record(Metadata.probation.to(Probation(2, 60)))
+    (warning,) = world.controller.view().warnings
+    assert "source.failover.after" in warning
     world.crash(world.db1)
     assert seconds_until_replaced(world, world.db1) > 9
 

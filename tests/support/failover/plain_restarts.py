@@ -43,12 +43,12 @@ def wait_settled(topology: FailoverTopology) -> Server:
     """Return the source once it is watched, and no switchover is running. Three restarts in a row cause one."""
 
     def settled_source() -> Server | None:
-        topology.wait_protected()
         source = topology.source()
         if source is None or not is_watched(source):
             return None
         _, view = topology.cluster.wait_leader().request("GET", "/v1/source/primary")
-        return source if view["promotion"] is None and view["server"] == topology.name(source) else None
+        is_ready = view["promotion"] is None and all(candidate["able"] for candidate in view["candidates"])
+        return source if is_ready and view["server"] == topology.name(source) else None
 
     return wait_until(settled_source, 120, "a source that the leader watches", interval=0.3)
 

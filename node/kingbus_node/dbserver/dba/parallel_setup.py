@@ -41,6 +41,11 @@ def run_set_up(session: DbaSession, change: ParallelChange) -> None:
     if change.statements:
         session.observer.step(f"Set up parallel apply on {session.address}")
         change.run(session, partial(session.run, timeout=STOP_TIMEOUT))
+    if change.keeps_few_workers:
+        session.observer.note_once(
+            f"{session.address} keeps your own settings for its applier, with which it may fall behind a busy source. "
+            f"To replace them once the cluster runs, use {suggest('candidates tune', session.address)}."
+        )
 
 
 def note_option_lines(session: DbaSession, lines: Mapping[str, str]) -> None:
@@ -57,3 +62,6 @@ def restore_parallel_apply(session: DbaSession) -> None:
     if change.statements:
         session.observer.step(f"Give {session.address} its own settings for parallel apply back")
         change.run(session, partial(session.run, timeout=STOP_TIMEOUT))
+        if not session.dialect.has_set_persist:
+            names = " and ".join(change.values)
+            session.observer.note(f"Remove {names} from my.cnf on {session.address}, or a restart sets them again.")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.client.connection import OnConnect, ServerConnection, read_user
@@ -22,6 +23,8 @@ from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.dbserver.managed.requirements import refuse_member, refuse_service
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
+
+_IDLE_TIMEOUT: Final = 3600  # seconds; a promotion leaves its connection idle while the cluster switches
 
 
 def managed_server(server: Executor, cluster: ClusterIdentity, *, old_plugin: bool = False) -> ManagedServer:
@@ -63,7 +66,10 @@ def _log_in(
                 "or set source.failover.mode to off"
             )
         # Override the defaults: a transaction prevents setting read_only, and some SQL modes change the syntax.
-        connection.query(f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}")
+        connection.query(
+            f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, "
+            f"wait_timeout = {_IDLE_TIMEOUT}"
+        )
         refuse_member(read_group(connection))
         refuse_service(read_management(connection))
         connection_id = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
