@@ -147,6 +147,7 @@ def test_a_default_that_was_set_explicitly_stays_but_not_one_that_a_restore_has_
         assert read_chosen(session) == {name}
         restore(session)
         assert name not in plan_set_up(session).values
+        assert plan_set_up(session).keeps_few_workers
         assert name in plan_set_up(session, overrides=True).values
 
 

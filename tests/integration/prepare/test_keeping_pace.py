@@ -117,7 +117,7 @@ def test_servers_of_an_earlier_release_get_parallel_apply_by_command_until_failo
     assert settings(db2) == stock
     assert " now has " in site.kingbus(advice)
     assert (keeps_pace(db1), keeps_pace(db2)) == (True, True)
-    assert "keeps its settings" in site.kingbus(advice)
+    assert "needs no change" in site.kingbus(advice)
     assert "does not manage" in site.kingbus("candidates tune 127.0.0.1:1 || true")
     db1.sql("INSERT INTO shop.t VALUES (2)")
     wait_caught_up(db1, db2)
