@@ -98,7 +98,17 @@ class KingbusSite(Site):
         await_commit([_APPLICATION_PORT])
 
     def bring_back(self, failed: Server) -> None:
+        def has_settled() -> bool:
+            return self._request("/v1/source/primary")["protected"]["state"] == "protected" or is_refused()
+
+        def is_refused() -> bool:
+            servers = self._request("/v1/status")["servers"]
+            return any((server.get("rejoin") or {}).get("state") == "refused" for server in servers)
+
         failed.start()
+        wait_until(has_settled, _TIMEOUT, "the former source to rejoin")
+        if is_refused():  # MariaDB's default binlog_format logs statements, which a rewind cannot undo
+            self._run("source", "rejoin", _address(failed), "--rebuild", "--yes", "--from", _address(self.source()))
         self.wait_ready()
 
     def estimate(self) -> float | None:
