@@ -87,7 +87,10 @@ def test_backup_lock_blocks_promotion_and_session_is_named(stage):
     assert stage.source() is source
 
 
-@pytest.mark.parametrize("blocker", [f"UPDATE {TABLE} SET list = SLEEP(600)", f"LOCK TABLES {TABLE} WRITE"])
+@pytest.mark.parametrize(
+    "blocker",
+    [f"UPDATE {TABLE} SET list = SLEEP(600)", pytest.param(f"LOCK TABLES {TABLE} WRITE", marks=pytest.mark.long)],
+)
 def test_a_blocked_switchover_names_the_session_and_keeps_the_route(stage, blocker):
     source, candidate = roles(stage)
     node, path = stage.cluster.running[0], f"/v1/source/primary/{stage.name(source)}"

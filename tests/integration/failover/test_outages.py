@@ -278,6 +278,7 @@ def test_leader_that_is_cut_from_the_source_hands_over_and_keeps_the_route(begin
     assert not any("no applications are routed" in node.log.read_text() for node in stage.cluster.nodes)
 
 
+@pytest.mark.long
 def test_leader_that_is_cut_from_the_source_hands_over_with_failover_off(pool):
     source = pool.server(MARIADB)
     proxy = pool.proxy(source.port)

@@ -564,7 +564,7 @@ def test_candidate_is_refused_during_its_promotion(stage):
     assert_equal_replica(stage, old)
 
 
-@pytest.mark.parametrize("option", ["--rewind", "--rebuild"])
+@pytest.mark.parametrize("option", [pytest.param("--rewind", marks=pytest.mark.long), "--rebuild"])
 def test_source_is_refused_under_any_address(stage, option):
     source, _ = roles(stage)
     before = state(source)

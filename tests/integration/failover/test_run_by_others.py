@@ -37,7 +37,7 @@ def access_settings(server):
     [
         pytest.param(start_replication_group, "a member of a replication group", id="group", marks=pytest.mark.long),
         pytest.param(start_galera, "a member of a Galera cluster", id="galera"),
-        pytest.param(start_rds, "a server of Amazon RDS", id="rds"),
+        pytest.param(start_rds, "a server of Amazon RDS", id="rds", marks=pytest.mark.long),
     ],
 )
 def test_server_is_left_as_it_is_and_status_says_why(pool, tmp_path, start, reason):
