@@ -14,13 +14,14 @@ The functions are pure: a change returns the new value, which the caller propose
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, get_args
 
 from kingbus_node.config.loader import ConfigError, with_source
-from kingbus_node.config.schema import Config, SourceSettings, TlsMode
+from kingbus_node.config.schema import MAX_PATIENCE, Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
 from kingbus_node.store.metadata import Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
@@ -95,8 +96,10 @@ def managed_settings(config: Config, metadata: Metadata) -> SourceSettings:
 
 
 def heartbeat_period(settings: SourceSettings) -> float:
-    """Return the seconds of silence after which the source is to send a heartbeat, which may itself be late."""
+    """Return the longest heartbeat period, in seconds, that a short ``after`` allows. A heartbeat may be late."""
     patience = settings.failover.patience
+    if patience == MAX_PATIENCE:
+        return math.inf
     return max(patience - 1, patience / 2)
 
 
