@@ -52,6 +52,7 @@ def test_acknowledged_commits_survive_kill_of_source_and_node(synchronous: Chain
         synchronous.node.start()
         assert synchronous.node.executed_gtids() == gtids
         synchronous.source.start()
+        wait_without_replicas(synchronous.source)  # after a crash of the source, the node connects twice
         wait_for_node(synchronous.source)
 
 
