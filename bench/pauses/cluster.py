@@ -26,6 +26,7 @@ from bench.pauses.servers import start_servers
 from bench.pauses.site import Site
 from support.tools import haproxy
 
+from kingbus_node.dbserver.cascades import INIT_REPLICA
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.parallel_apply import default_settings
@@ -209,6 +210,7 @@ def _kill_with_workers(node: subprocess.Popen[bytes]) -> None:
 def _restore_default_appliers(server: Server, *, is_replica: bool) -> None:
     variables = Variables({text(name): text(value) for name, value in server.sql("SHOW GLOBAL VARIABLES")})
     defaults = default_settings(Dialect(server.flavor, server.binaries.version), variables)
+    defaults.pop(INIT_REPLICA, None)  # it has no effect on the rate
     changes = [f"SET GLOBAL {name} = {value}" for name, value in defaults.items() if variables[name] != value]
     if changes and is_replica:
         server.sql("STOP REPLICA", *changes, "START REPLICA")

@@ -21,6 +21,7 @@ from kingbus_node.archive import format as archive_format
 from kingbus_node.cluster.filtered_replicas import Doubt
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.dbserver import parallel_change
+from kingbus_node.dbserver.cascades import LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.parallel_apply import MARIADB_QUEUE, MARIADB_THREADS, MYSQL_WORKERS
 from kingbus_node.dbserver.semi_sync_dumps import _lock_names
 from kingbus_node.healing.abandoned_sessions import rewind_tag
@@ -130,7 +131,13 @@ def test_record_of_settings_that_are_set_aside_keeps_its_names():
 def test_record_of_parallel_apply_keeps_its_names():
     """`failover off` of a later release must recognize what this one has set, which includes the values."""
     assert (parallel_change.RECORD_VARIABLE, parallel_change.RECORD_PREFIX) == ("report_user", "kingbus-replaced")
-    assert list(parallel_change.RECORD_WORDS.values()) == ["type", "order", "workers", "tracking"]
+    assert list(parallel_change.RECORD_WORDS.values()) == ["type", "order", "workers", "tracking", "init"]
+    assert LOAD_CASCADES_IN_APPLIER == (
+        "DO IF(EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS "
+        "WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL')) "
+        "AND EXISTS (SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE = 'PROCESS'), "
+        "(SELECT COUNT(*) FROM information_schema.INNODB_TABLES), 0)"
+    )
     assert (MYSQL_WORKERS, MARIADB_THREADS, MARIADB_QUEUE) == (32, 32, 1_000_000)
 
 

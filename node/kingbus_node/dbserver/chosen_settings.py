@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import Final
 
+from kingbus_node.dbserver.cascades import INIT_REPLICA
 from kingbus_node.dbserver.dialect import Dialect, new_variable, quote
 from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.facts.variables import read_persisted
@@ -33,6 +34,7 @@ def read_chosen(server: Queries) -> frozenset[str]:
     rarely: see `managed.variable_origins`. Raises ServerError.
     """
     chosen = _read_mariadb(server) if server.dialect.is_mariadb else _read_mysql(server)
+    chosen.discard(INIT_REPLICA)  # a drain sets it too, so only its value shows the DBA's choice
     return frozenset(chosen & known_settings(server.dialect).keys())
 
 

@@ -141,6 +141,11 @@ class Dialect:
         return self._mysql_since(8, 0, 26)
 
     @property
+    def may_skip_cascades(self) -> bool:
+        """Whether it has the fault that `cascades` describes. Since 9.6, MySQL runs cascades outside InnoDB."""
+        return self._mysql_since(8, 0, 0) and not self._mysql_since(9, 6, 0)
+
+    @property
     def keeps_commit_order(self) -> bool:
         """Whether parallel appliers commit in the source's order."""
         return self.is_mariadb or self._mysql_since(8, 0, 27)

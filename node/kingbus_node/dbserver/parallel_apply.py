@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
+from kingbus_node.dbserver.cascades import INIT_REPLICA, LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.util.suggestions import suggest
@@ -31,7 +32,7 @@ QUEUE: Final = "slave_parallel_max_queued"
 _MODE: Final = "slave_parallel_mode"
 _WRITE_SETS: Final = "transaction_write_set_extraction"
 PARALLEL_VARIABLES: Final = (
-    *(WORKERS, PARALLEL_TYPE, COMMIT_ORDER, DEPENDENCY_TRACKING, _WRITE_SETS),
+    *(WORKERS, PARALLEL_TYPE, COMMIT_ORDER, DEPENDENCY_TRACKING, _WRITE_SETS, INIT_REPLICA),
     *(THREADS, QUEUE, _MODE),
 )
 """The variables that the functions here read. No server has them all."""
@@ -58,6 +59,7 @@ def known_settings(dialect: Dialect) -> dict[str, Setting]:
         # By commit order, a replica runs together only what has committed together. Write sets also help with a single
         # client. MySQL 8.4 always uses them, and lacks the variable.
         DEPENDENCY_TRACKING: Setting("COMMIT_ORDER", "WRITESET"),
+        INIT_REPLICA: Setting("", LOAD_CASCADES_IN_APPLIER),
     }
 
 
@@ -81,6 +83,8 @@ def parallel_settings(
         replaceable |= {THREADS} if dialect.is_mariadb else {PARALLEL_TYPE, COMMIT_ORDER, WORKERS}
     if variables.get(_WRITE_SETS) == "OFF":  # the server would refuse
         replaceable.discard(DEPENDENCY_TRACKING)
+    if not dialect.may_skip_cascades:
+        replaceable.discard(INIT_REPLICA)
     changes = {
         name: setting.wanted
         for name, setting in settings.items()
@@ -88,7 +92,7 @@ def parallel_settings(
     }
     if _needs_applier_changes(dialect, variables.updated(changes), changes):
         return changes
-    return {name: value for name, value in changes.items() if name == DEPENDENCY_TRACKING}
+    return {name: value for name, value in changes.items() if name in (DEPENDENCY_TRACKING, INIT_REPLICA)}
 
 
 def _needs_applier_changes(dialect: Dialect, planned: Variables, changes: Collection[str]) -> bool:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from kingbus_node.dbserver.cascades import INIT_REPLICA, lacks_cascade_loading
 from kingbus_node.dbserver.chosen_settings import read_chosen, signature_variable
 from kingbus_node.dbserver.dialect import Dialect, quote
 from kingbus_node.dbserver.errors import QueryError, Refused
@@ -44,6 +45,7 @@ RECORD_WORDS: Final = {
     COMMIT_ORDER: "order",
     WORKERS: "workers",
     DEPENDENCY_TRACKING: "tracking",
+    INIT_REPLICA: "init",
 }
 
 
@@ -59,12 +61,14 @@ class Original(NamedTuple):
 class ParallelChange:
     """New `values` for variables, and the statements that set them. `originals` has the values that they replace.
     `keeps_few_workers`: the server will still apply slowly, because the DBA has chosen that.
+    `keeps_init_replica`: the DBA's own value is in the way of the statement that loads the cascades.
     """
 
     values: Mapping[str, str] = field(default_factory=dict)
     statements: Sequence[str] = ()
     originals: Mapping[str, Original] = field(default_factory=dict)
     keeps_few_workers: bool = False
+    keeps_init_replica: bool = False
 
     def run(self, server: Queries, execute: Callable[..., None]) -> None:
         """Make the change, and restart the appliers that are running, because they read their settings only then.
@@ -93,7 +97,10 @@ def plan_set_up(server: Queries, *, overrides: bool = False) -> ParallelChange:
     dialect = server.dialect
     variables = read_variables(server, (*PARALLEL_VARIABLES, RECORD_VARIABLE))
     if not parallel_settings(dialect, variables, overrides=overrides):
-        return ParallelChange(keeps_few_workers=has_few_workers(dialect, variables))
+        return ParallelChange(
+            keeps_few_workers=has_few_workers(dialect, variables),
+            keeps_init_replica=lacks_cascade_loading(dialect, variables),
+        )
     chosen = read_chosen(server)
     values = parallel_settings(dialect, variables, chosen, overrides=overrides)
     persisted = read_persisted(server)
@@ -103,7 +110,14 @@ def plan_set_up(server: Queries, *, overrides: bool = False) -> ParallelChange:
     if values and dialect.has_set_persist and _may_record(variables, persisted):
         record = _encode_record(_decode_record(dialect, persisted) | originals)
         statements.insert(0, _set("PERSIST_ONLY", RECORD_VARIABLE, record))
-    return ParallelChange(values, statements, originals, has_few_workers(dialect, variables.updated(values)))
+    planned = variables.updated(values)
+    return ParallelChange(
+        values,
+        statements,
+        originals,
+        keeps_few_workers=has_few_workers(dialect, planned),
+        keeps_init_replica=lacks_cascade_loading(dialect, planned),
+    )
 
 
 def plan_restoration(server: Queries) -> ParallelChange:
@@ -135,8 +149,8 @@ def restoring_script(dialect: Dialect, originals: Mapping[str, Original]) -> lis
     """Return the statements with which a DBA can take a planned set-up back later, whether replication runs or not."""
     if not originals:
         return []
-    if not dialect.is_mariadb:  # only a stopped applier could take the other two, so they wait for a restart
-        at_once = {name: original for name, original in originals.items() if name in (WORKERS, DEPENDENCY_TRACKING)}
+    if not dialect.is_mariadb:  # only a stopped applier could take these two, so they wait for a restart
+        at_once = {name: original for name, original in originals.items() if name not in (PARALLEL_TYPE, COMMIT_ORDER)}
         return [*_restore_running(dialect, at_once), *_restore_persisted(originals)]
     return [
         "SET @applying = (SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND = 'Slave_SQL')",

@@ -16,6 +16,7 @@ from kingbus_node.api.failover import (
     ServerHealth,
 )
 from kingbus_node.api.source import WaitsFor
+from kingbus_node.dbserver.cascades import describe_cascade_risk
 from kingbus_node.dbserver.managed.requirements import describe_unsynced_binlog, semi_sync_risks
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.decisions import describe_doubted_source
@@ -129,6 +130,8 @@ def warnings(seen: Observation) -> Iterator[str]:
         may_be_source = seen.is_managed and not seen.is_reads_only(endpoint)
         if may_be_source and poll.current is not None and not poll.current.syncs_binlog:
             yield f"{endpoint} {describe_unsynced_binlog(poll.current.dialect)}"
+        if seen.is_managed and poll.current is not None and poll.current.may_skip_cascades:
+            yield f"{endpoint} {describe_cascade_risk(endpoint)}"
         if seen.awaits_xa(endpoint):
             yield describe_awaited_xa(endpoint, seen.source)
     if text := _describe_suspended_crash_wait(seen):

@@ -90,6 +90,8 @@ class TopologyReconciler:
                 self._ingest.resume()  # reconnect as a semi-sync replica
             else:
                 logger.info("%s is not writable; making it writable once the cluster has all its transactions", source)
+                if not status.commits_waiting:  # they could hold a table's lock
+                    _load_cascades(source, server)
                 self._runner.make_writable(leader_term, source, Progress())
         return decision
 
@@ -188,3 +190,14 @@ class TopologyReconciler:
         has_lapsed = last_source == str(seen.source) and status.semi_sync.unacknowledged > last_count
         protected = protected_servers(seen, status, has_lapsed=has_lapsed)
         self._topology.record(leader_term, Metadata.protected.to(protected))
+
+
+def _load_cascades(source: Address, server: ManagedServer) -> None:
+    """Load the foreign keys of a source that may have restarted, since its clients will all write at once.
+
+    A source with too many tables for the timeout must not stay closed, so a failure is only logged.
+    """
+    try:
+        server.load_cascades()
+    except ServerError as error:
+        logger.warning("opening %s before it has loaded all its foreign keys: %s", source, error)

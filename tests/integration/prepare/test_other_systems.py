@@ -109,7 +109,8 @@ def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatc
     assert "the cluster reads from it, and could not be asked for its replicas" in output
     assert "has a replica" not in output
     node.kill()
-    source.restart_with("replica_parallel_workers = 4\n")  # its own, so the script has nothing else to restore
+    # These are its own, so the script has nothing else to restore.
+    source.restart_with("replica_parallel_workers = 4\ninit_replica = 'DO 0'\n")
 
     def time_out(*_):
         raise OperationError("a transaction did not end")

@@ -10,6 +10,7 @@ from collections import defaultdict
 from functools import lru_cache
 
 from kingbus_node.dbserver import init_connect
+from kingbus_node.dbserver.cascades import LOAD_CASCADES, LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.drain import DRAIN_MARK, mark_sql
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT
@@ -64,7 +65,7 @@ def _variables(server):
     return [
         *((name, "ON" if value else "OFF") for name, value in switches.items()),
         ("init_connect", init_connect.FENCE_INIT_CONNECT if server.is_fenced else ""),
-        ("init_replica", DRAIN_MARK if server.is_drained else ""),
+        ("init_replica", (DRAIN_MARK if server.is_drained else "") + LOAD_CASCADES_IN_APPLIER),
         ("rpl_semi_sync_source_wait_sessions", str(len(server.waiting))),
     ]
 
@@ -225,6 +226,11 @@ def _stop(server, threads):
     if (channel := server.channel) is not None:
         channel.is_receiving = channel.is_connected = False
         channel.is_applying = channel.is_applying and "IO_THREAD" in threads
+
+
+@_handles(re.escape(LOAD_CASCADES))
+def _load_cascades(_server):
+    """Do nothing, because the model has no tables."""
 
 
 @_handles(r"FLUSH LOCAL BINARY LOGS")

@@ -172,6 +172,12 @@ def test_tuning_is_advised_for_a_replica_that_lags_and_has_few_workers(lag, few_
         assert ("`kingbus candidates tune db2:3306`" in text) == is_advised
 
 
+def test_tuning_is_advised_for_a_replica_that_may_skip_cascades():
+    made = observation({SOURCE: source_status(), OTHER: replica_status(may_skip_cascades=True)}, metadata=PROTECTED)
+    (warning,) = warnings(made)
+    assert "`kingbus candidates tune db2:3306`" in warning
+
+
 def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
     known = {"server_ids": {"2": ["id:other", "db0:3306"]}}
     copy = replace(MARIADB, gtids=ServerGtids(MariadbState.parse("0-1-5")))

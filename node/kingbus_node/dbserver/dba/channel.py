@@ -8,6 +8,7 @@ from typing import Final
 
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.dbserver.cascades import LOAD_CASCADES
 from kingbus_node.dbserver.dba.errors import OperationError, Reason
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.dialect import Dialect, Options, quote, quote_name
@@ -120,6 +121,8 @@ class ReplicaChannel:
                 f"{self._session.address}. Restart the server without replication filters",
                 Reason.SETTINGS,
             )
+        if self._session.dialect.may_skip_cascades:  # the server may have just restarted, as after a clone
+            self._session.run(LOAD_CASCADES, timeout=STOP_TIMEOUT)
         end = "" if until is None else f"UNTIL master_gtid_pos = '{until}'"
         self._session.run(self._session.dialect.start_replica(self._name, end))
 

@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import Iterator, Mapping
 from functools import partial
 
+from kingbus_node.dbserver.cascades import LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.dba.channel import STOP_TIMEOUT
 from kingbus_node.dbserver.dba.session import DbaSession
 from kingbus_node.dbserver.errors import QueryError, Refused
@@ -45,6 +46,11 @@ def run_set_up(session: DbaSession, change: ParallelChange) -> None:
         session.observer.note_once(
             f"{session.address} keeps your own settings for its applier, with which it may fall behind a busy source. "
             f"To replace them once the cluster runs, use {suggest('candidates tune', session.address)}."
+        )
+    if change.keeps_init_replica:
+        session.observer.note_once(
+            f"Warning: {session.address} keeps your own init_replica, so it can skip cascades of foreign keys after a "
+            f"restart. Add this statement to it, after a semicolon: {LOAD_CASCADES_IN_APPLIER}"
         )
 
 

@@ -9,6 +9,7 @@ from typing import ClassVar, Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.dbserver.cascades import LOAD_CASCADES, CascadeReader
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.dialect import old_variable
 from kingbus_node.dbserver.errors import DeadlineMissedError, Disconnected, QueryError, Refused, StillStopping
@@ -87,6 +88,7 @@ class ManagedServer(ABC):
         self._origins = OriginReader()
         self._repeats = RepeatReader()
         self._skips = SkipReader()
+        self._cascades = CascadeReader()
 
     def close(self) -> None:
         self._server.close()
@@ -152,7 +154,9 @@ class ManagedServer(ABC):
 
     def poll(self, *, is_routine: bool = False) -> PolledServer:
         """Return the server's state: see `poll_server`."""
-        return poll_server(self._server, self.cluster, self._origins, self._repeats, self._skips, is_routine=is_routine)
+        return poll_server(
+            self._server, self.cluster, self._origins, self._repeats, self._skips, self._cascades, is_routine=is_routine
+        )
 
     def upstream(self) -> Upstream | None:
         return read_upstream(self._server)
@@ -276,6 +280,11 @@ class ManagedServer(ABC):
         if unfence:
             statements.append(_set_globals(self._unfenced))
         self.execute(None, *statements)
+
+    def load_cascades(self) -> None:
+        """Keep the first writes after a restart from skipping the cascades of foreign keys."""
+        if self.dialect.may_skip_cascades:
+            self.execute(None, LOAD_CASCADES, timeout=START_TIMEOUT)
 
     def make_writable(self, deadline: float | None = None, *, events: bool = False) -> None:
         """Unfence the server and make it writable. With `events`, also start the event scheduler.

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from kingbus_node.dbserver.cascades import CascadeReader
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.errors import QueryError, Refused
 from kingbus_node.dbserver.events import list_events
@@ -68,6 +69,7 @@ def poll_server(
     origin_reader: OriginReader,
     repeat_reader: RepeatReader,
     skip_reader: SkipReader,
+    cascade_reader: CascadeReader,
     *,
     is_routine: bool,
 ) -> PolledServer:
@@ -115,6 +117,7 @@ def poll_server(
         has_lossy_flush=variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH,
         syncs_binlog=variables.get("sync_binlog") == "1",
         has_few_workers=has_few_workers(dialect, variables),
+        may_skip_cascades=upstream is not None and cascade_reader.is_at_risk(server, variables),
         repeated_gtid=repeat_reader.read(server, boot, gtids) if may_repeat else "",
         quick_skip=skip_reader.read(server, status, replicating, gtids) if is_routine else "",
         prepared_xa=_prepared_xa(server) if channels and access.is_fenced and not dialect.is_mariadb else None,

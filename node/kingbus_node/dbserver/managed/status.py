@@ -77,6 +77,7 @@ class PolledServer:
     databases: DatabaseList | None = None  # read before `gtids`; None if they cannot all be listed
     quick_skip: str = ""  # see `SkipReader.read`. Only the routine polls have it
     has_few_workers: bool = False  # see `parallel_apply.has_few_workers`
+    may_skip_cascades: bool = False  # see `cascades`
 
     @property
     def commits_waiting(self) -> bool:

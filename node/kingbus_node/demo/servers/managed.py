@@ -8,6 +8,7 @@ from pathlib import Path
 
 from kingbus_node.api.failover import Protection
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.dbserver.cascades import INIT_REPLICA, LOAD_CASCADES_IN_APPLIER
 from kingbus_node.dbserver.dba.privileges import rewind_privileges
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, OPTIONAL_GRANT
@@ -44,7 +45,11 @@ START_FENCED: Mapping[Flavor, Options] = {
 }
 """Options for servers that only Kingbus makes writable. On MySQL, Kingbus persists the fencing settings itself."""
 PARALLEL_APPLY: Mapping[Flavor, Options] = {
-    Flavor.MYSQL: {WORKERS: MYSQL_WORKERS, f"loose-{DEPENDENCY_TRACKING}": "WRITESET"},  # only 8.0 has the second
+    Flavor.MYSQL: {
+        WORKERS: MYSQL_WORKERS,
+        f"loose-{DEPENDENCY_TRACKING}": "WRITESET",  # only 8.0 has it
+        INIT_REPLICA: LOAD_CASCADES_IN_APPLIER,
+    },
     Flavor.MARIADB: {THREADS: MARIADB_THREADS, QUEUE: MARIADB_QUEUE},
 }
 """Options with which a candidate keeps pace, as after ``kingbus source prepare``."""
