@@ -27,7 +27,7 @@ from kingbus_node.dbserver.parallel_apply import (
     WORKERS,
 )
 from kingbus_node.dbserver.parallel_change import plan_set_up, restoring_script
-from kingbus_node.demo.servers.replication import Upstream, replicate
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies.fill import change_back
 from kingbus_node.util.addresses import Address
@@ -77,6 +77,7 @@ def test_parallel_apply_is_set_up_and_restored_on_a_running_replica(pool, releas
     source, replica = pool.server(release), pool.server(release)
     replicate(replica, Upstream(source.port))
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.orders (id INT PRIMARY KEY, body LONGBLOB)")
+    wait_caught_up(source, replica)
     with log_in(replica) as session, closing(source.connect()) as application:
         dialect, before = session.dialect, settings(session)
         cursor = application.cursor()

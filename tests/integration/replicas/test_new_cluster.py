@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -10,6 +11,7 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.dbserver.dba.errors import OperationError
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.jobs.copies import cluster
+from kingbus_node.util.addresses import Address
 
 
 def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
@@ -33,3 +35,9 @@ def test_command_waits_for_the_first_binlog_but_not_for_ever(pool, monkeypatch):
 
     monkeypatch.setattr(client, "_get", get_and_start_the_source)
     assert cluster.read_cluster(client).state.executed is not None
+
+    # A new leader lists no servers at first. A candidate that was added then must still get parallel apply.
+    early = replace(client.status(), failover="manual")
+    polled = replace(early, servers=[mock.Mock(server="db2:3306")])
+    with mock.patch.object(client, "status", side_effect=[early, early, polled]):
+        assert cluster.read_cluster(client).manages(Address("db2", 3306))

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.api.client import AdminClient
+from kingbus_node.api.cluster import Status
 from kingbus_node.api.replicas import Serving
 from kingbus_node.archive.positions import Anchor, has_position
 from kingbus_node.binlog.constants import Flavor
@@ -36,6 +37,7 @@ from kingbus_node.util.waiting import polling, wait_until
 _ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
 _FIRST_BINLOG_WAIT: Final = 15.0
 """Seconds. A new cluster connects to its source only when its last voter has caught up, after `members add` returns."""
+_FIRST_POLL_WAIT: Final = 5.0
 _POLL_INTERVAL: Final = 0.2
 
 
@@ -205,11 +207,19 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
                 read_state=lambda: log_state(client.serving()),
                 filtered_users=serving.filtered_users,
                 api=client,
-                managed=[one.server for one in status.servers],
+                managed=_managed_servers(client, status),
             )
         if status.source.state in ("refused", "stopped"):
             break
     raise OperationError("the cluster has no binlogs yet: see `kingbus status`")
+
+
+def _managed_servers(client: AdminClient, status: Status) -> list[str]:
+    """Return the addresses that failover manages. A new leader lists none until it begins to poll them."""
+    servers = status.servers
+    if not servers and status.failover != "off":
+        servers = wait_until(lambda: client.status().servers, _FIRST_POLL_WAIT, _POLL_INTERVAL) or ()
+    return [one.server for one in servers]
 
 
 def log_state(serving: Serving) -> LogState:
