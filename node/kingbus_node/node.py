@@ -289,6 +289,7 @@ class Node:
         self._cleanup.callback(scrub.stop)
         self._cleanup.callback(self._watcher.stop)
         live.subscribe(partial(self._on_reload, retention))
+        live.subscribe(lambda reloaded: admin.access.reload(reloaded.admin))
         cluster.add_commit_listener(self._on_commit)
         self._start_kube_services(failover.topology)
         known.file.start()

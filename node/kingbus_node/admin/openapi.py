@@ -11,7 +11,7 @@ from typing import Literal
 from aiohttp import web
 
 from kingbus_node import __version__
-from kingbus_node.admin.auth import needs_token
+from kingbus_node.admin.auth import Access
 from kingbus_node.util.adapters import adapter
 
 HandledBy = Literal["any", "leader", "all"]
@@ -34,6 +34,7 @@ class Route:
     query: Mapping[str, str] | None = None  # the description of each query parameter; all are optional
     media: str = JSON  # of the response
     by: HandledBy = "any"  # the node that handles it: the one that receives it, the leader, or all together
+    access: Access = Access.ADMIN  # the least that a client needs, if the node has a token
     former_path: str | None = None  # still served, and the only path that earlier releases know
     former_query: Mapping[str, str] | None = None  # the current name of each former query parameter
 
@@ -53,11 +54,6 @@ class Route:
     @property
     def success(self) -> int:
         return 204 if self.response is None and self.media == JSON else 200
-
-    @property
-    def secured(self) -> bool:
-        """Whether the route needs the token, if one is configured."""
-        return needs_token(self.path)
 
 
 REFERENCE = "#/components/schemas/{model}"  # the template for references between schemas
@@ -91,7 +87,7 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
             definitions = (schema or {}).get("$defs", {})
             schemas |= definitions if isinstance(definitions, dict) else {}
         for path in route.paths:
-            operation = _operation(route, path, secured=secured and route.secured)
+            operation = _operation(route, path, secured=secured and route.access is not Access.PUBLIC)
             paths.setdefault(path, {})[route.method.lower()] = operation
     return {
         "openapi": "3.1.0",
@@ -142,6 +138,7 @@ def _operation(route: Route, path: str, *, secured: bool) -> dict[str, object]:
         operation["requestBody"] = {"required": True, "content": {JSON: {"schema": _without_defs(body)}}}
     if secured:
         operation["security"] = [{"token": []}]
+        operation["x-read-only-token"] = route.access is Access.READ
     return operation
 
 

@@ -1,7 +1,6 @@
 """The admin HTTP server. It runs aiohttp in its own thread and event loop, so it never blocks the rest of the node.
 
-- ``/``, ``/livez``, ``/readyz``, ``/metrics`` and ``/openapi.json`` need no token and reveal nothing private.
-- Almost everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
+- The status page's document, the probes and the metrics need no token. For the other routes, see ``auth``.
 - Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all
   nodes (``peers``).
 - ``routes`` lists the operations. Errors are RFC 9457 problem details: see ``error_middleware``.
@@ -10,6 +9,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import ssl
 import threading
@@ -18,7 +18,7 @@ from typing import Final
 from aiohttp import web
 
 from kingbus_node.admin import routes
-from kingbus_node.admin.auth import check_access, needs_token
+from kingbus_node.admin.auth import Access, AccessControl
 from kingbus_node.admin.backend import NodeBackend
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.commands import AdminCommands
@@ -36,7 +36,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.util import pem
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.reloading import ReloadingFile
-from kingbus_node.util.tokens import TokenError, TokenFile
+from kingbus_node.util.tokens import TokenError
 
 logger = logging.getLogger(__name__)
 
@@ -59,8 +59,8 @@ class AdminServer:
         self._name = name
         self._node = node
         self._metrics = metrics
-        self._token = None if settings.token_file is None else TokenFile(settings.token_file)
-        self._advertised = (settings.advertise or "").partition("://")[2]
+        self.access = AccessControl(settings)
+        self._routes: dict[web.AbstractRoute, Route] = {}
         self._limiter = ConnectionLimiter()
         self._peers: Peers
         self._history = History()
@@ -84,8 +84,8 @@ class AdminServer:
     def start(self) -> None:
         """Start listening, and return once the server is ready. Raises ``AdminError``."""
         try:
-            if self._token is not None:
-                self._token.read()
+            if self.access.admin_token is not None:
+                self.access.admin_token.read()
         except TokenError as error:
             raise AdminError(str(error)) from error
         self._thread.start()
@@ -167,36 +167,37 @@ class AdminServer:
         if reason is not None:
             response.headers[STALE_HEADER] = " ".join(reason.split()).encode("ascii", "replace").decode()
 
-    @web.middleware
-    async def _refuse_if_blocked(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Send clients to another node. This precedes `_authorize`, whose threads may all be waiting for the disk."""
-        if needs_token(request.path):
-            self._node.check_responsive()
-        return await handler(request)
+    def _needed_access(self, request: web.Request) -> Access:
+        route = self._routes.get(request.match_info.route)
+        if route is not None:
+            return route.access
+        return Access.READ if request.path.startswith("/v1/") else Access.PUBLIC  # the response is 404 or 405
 
     @web.middleware
     async def _authorize(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if self._token is not None and needs_token(request.path):
-            refused = await asyncio.to_thread(check_access, request, self._token)  # reads the token's file
-        else:
-            refused = check_access(request, None, self._advertised)  # inline, so that /livez never waits for a thread
+        needed = self._needed_access(request)
+        granted = Access.PUBLIC
+        if needed is not Access.PUBLIC:  # /livez never waits for a thread
+            self._node.check_responsive()  # first, because all threads may be waiting for the disk
+            granted = await self.access.granted(request)
+        refused = self.access.refusal(request, needed, granted)
         return await handler(request) if refused is None else refused
 
     def _application(self) -> web.Application:
         application = web.Application(
-            middlewares=[self._limiter.track_request, error_middleware, self._refuse_if_blocked, self._authorize],
+            middlewares=[self._limiter.track_request, error_middleware, self._authorize],
             client_max_size=64 * 1024,
         )
         application.on_response_prepare.append(self._mark_stale)
         for route in self.routes():
-            for path in route.paths:
-                application.router.add_route(route.method, path, route.handler)
-                if route.method == "GET" and route.media != BINLOG:
-                    application.router.add_route("HEAD", path, route.handler)
+            has_head = route.method == "GET" and route.media != BINLOG
+            methods = ("GET", "HEAD") if has_head else (route.method,)
+            for path, method in itertools.product(route.paths, methods):
+                self._routes[application.router.add_route(method, path, route.handler)] = route
         return application
 
     def routes(self) -> list[Route]:
-        return routes.table(self._queries, self._commands, self._verifier, secured=self._token is not None)
+        return routes.table(self._queries, self._commands, self._verifier, secured=self.access.admin_token is not None)
 
 
 async def _poll(certificates: ReloadingFile[None]) -> None:

@@ -41,6 +41,7 @@ class ConfigError(Exception):
         super().__init__(f"{where}: {problems[0]}" if len(problems) == 1 else "\n  ".join([f"{where}:", *problems]))
 
 
+_MAY_BE_MISSING = (("node", "data_dir"), ("admin", "read_token_file"))
 _ConfigT = TypeVar("_ConfigT", Config, ArchiveReaderConfig)
 
 
@@ -289,7 +290,7 @@ def _suggest_keys(location: tuple[int | str, ...]) -> str:
 
 def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[str]:
     for path, value in leaves(section, above):
-        if isinstance(value, Path) and path != ("node", "data_dir"):
+        if isinstance(value, Path) and path not in _MAY_BE_MISSING:
             try:
                 if path == ("serve", "users_file") and value.is_dir():
                     continue

@@ -304,6 +304,7 @@ class AdminSettings(_Section):
     listen: Annotated[Address, with_default_port(ADMIN_PORT)] = Address("127.0.0.1", ADMIN_PORT)
     advertise: Annotated[str | None, Field(pattern=r"^https?://[^\s/@]+$", max_length=300)] = None
     token_file: FilePath | None = None
+    read_token_file: FilePath | None = None
     tls: AdminTls = AdminTls()
 
 
@@ -410,6 +411,11 @@ def _conflicts(config: Config) -> Iterator[str]:
         yield (
             f"admin.listen is {admin.listen}, which other hosts can reach, but admin.token_file is not set: expected a "
             "token file, or a loopback address such as 127.0.0.1:8080"
+        )
+    if admin.read_token_file is not None and admin.token_file in (None, admin.read_token_file):
+        yield (
+            "admin.read_token_file would restrict nobody: expected admin.token_file to name another file, with the "
+            "token for commands"
         )
 
 

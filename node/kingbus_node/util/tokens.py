@@ -1,4 +1,4 @@
-"""The admin token, which is the same on all nodes of a cluster."""
+"""The admin token and the read-only token, each of which is the same on all nodes of a cluster."""
 
 from __future__ import annotations
 
@@ -35,8 +35,21 @@ def authorization(token: str) -> str:
     return f"Bearer {token}".encode(errors="surrogateescape").decode("latin-1")
 
 
+def read_only_tokens(path: Path) -> list[str]:
+    """Return the token in ``admin.read_token_file``, and those that are also valid while it is being changed. A file
+    that is missing or empty grants no access, even during a change. Raises ``TokenError`` if a file is unusable.
+    """
+    try:
+        token = read_token(path)
+        return [token, *further_secrets(path, read_token)] if token else []
+    except FileNotFoundError:
+        return []
+    except (OSError, ValueError) as error:
+        raise TokenError(f"admin.read_token_file {path}: expected a text file with the token in it: {error}") from error
+
+
 class TokenFile:
-    """The token in a file, reloaded when the file changes. Thread-safe."""
+    """The admin token in a file, reloaded when the file changes. Thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

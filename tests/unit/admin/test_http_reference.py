@@ -10,6 +10,7 @@ from support import golden
 from support.paths import ROOT
 from unit.admin.fakes import FakeCommands, FakeNode
 
+from kingbus_node.admin.auth import Access
 from kingbus_node.admin.descriptions import FIELDS, SCHEMAS
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import Route, document
@@ -28,10 +29,11 @@ reference is available as OpenAPI at `/openapi.json`.
 
 - **Any node accepts any request.** It forwards commands to the leader and returns the response unchanged, including
   errors. Lists of replicas are merged from all nodes; a node that does not respond in time is named in `silent`.
-- **Token.** If `admin.token_file` is set, the requests marked below need `Authorization: Bearer <token>`. The file is
-  reloaded when it changes. The other paths need no token, and show no user names or addresses. Without a token, the API
-  listens only on loopback, and under `/v1` the `Host` header must be an IP address, `localhost` or the name in
-  `admin.advertise`. Cross-site requests cannot change anything.
+- **Tokens.** If `admin.token_file` is set, the requests marked below need `Authorization: Bearer <token>`. The admin
+  token allows all of them. The token in `admin.read_token_file` allows those marked *read-only*, and gets status 403
+  for the others. Both files are reloaded when they change. Without `admin.token_file`, the API listens only on
+  loopback, and under `/v1` the `Host` header must be an IP address, `localhost` or the name in `admin.advertise`.
+  Cross-site requests cannot change anything.
 - **Errors** are RFC 9457 problem details (`application/problem+json`). `detail` is the message. Some errors have more
   fields: `missing` (GTIDs that a new source lacks), `leader`, `reasons` (why a node is not ready).
 - **Units** are bytes, seconds and Unix time. `null` means "unknown" or "not applicable", never zero.
@@ -42,12 +44,12 @@ reference is available as OpenAPI at `/openapi.json`.
 |---|---|---|---|
 """
 HANDLER = {"any": "the receiving node", "leader": "the leader", "all": "all nodes together"}
+TOKEN = {Access.PUBLIC: "none", Access.READ: "read-only", Access.ADMIN: "admin"}
 
 
 def table(routes: list[Route]) -> str:
     return "\n".join(
-        f"| `{route.method} {route.path}` | {route.summary} | {HANDLER[route.by]} | {'yes' if route.secured else 'no'} "
-        "|"
+        f"| `{route.method} {route.path}` | {route.summary} | {HANDLER[route.by]} | {TOKEN[route.access]} |"
         for route in routes
     )
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from aiohttp.test_utils import make_mocked_request
 from support.servers.passwords import native_response
 
-from kingbus_node.admin.auth import check_access
+from kingbus_node.admin.auth import Access, AccessControl
+from kingbus_node.config.schema import AdminSettings
 from kingbus_node.serve import users as users_module
 from kingbus_node.serve.users import User, Users, load_users
 from kingbus_node.util.rotating import companions
@@ -60,13 +60,10 @@ def test_user_has_both_passwords_until_the_companions_are_gone(
 def test_admin_api_accepts_both_tokens_until_the_companions_are_gone(tmp_path: Path) -> None:
     file = tmp_path / "token"
     token, (old, new) = TokenFile(file), companions(file)
+    control = AccessControl(AdminSettings(token_file=file))
 
     def valid() -> list[str]:
-        def is_valid(given: str) -> bool:
-            request = make_mocked_request("GET", "/v1/status", headers={"Authorization": f"Bearer {given}"})
-            return check_access(request, token) is None
-
-        return list(filter(is_valid, ("old", "new", "other", "")))
+        return [given for given in ("old", "new", "other", "") if control.access_of(given) is Access.ADMIN]
 
     for path, content in ((file, "old"), (old, "old"), (new, "new\n")):
         path.write_text(content)
