@@ -35,7 +35,15 @@ from kingbus_node.admin.serve_backend import ServeBackend
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.filtered_recorder import FilteredRecorder
-from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS, REJOIN_KEY, STALL_CAUSES, ClusterOptions, PeerTlsError
+from kingbus_node.cluster.options import (
+    AUDIT,
+    MARKED_DUMPS,
+    POSITIONS,
+    REJOIN_KEY,
+    STALL_CAUSES,
+    ClusterOptions,
+    PeerTlsError,
+)
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
@@ -73,7 +81,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
-from kingbus_node.util import logging_setup
+from kingbus_node.util import audit, logging_setup
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.startup import raise_open_file_limit
 from kingbus_node.util.systemd import sd_notify
@@ -113,6 +121,7 @@ def run(path: Path) -> int:
         sys.stderr.write(f"kingbus: {error}\n")
         return 1
     logging_setup.configure(config.log.level, config.log.format)
+    audit.ignore_log_level()
     sys.setswitchinterval(_SWITCH_INTERVAL)
     raise_open_file_limit()
     logger.info("starting", extra={"node": config.node.name, "version": __version__, "pid": os.getpid()})
@@ -337,6 +346,7 @@ class Node:
             REJOIN_KEY: "yes",
             MARKED_DUMPS: "yes",
             STALL_CAUSES: "yes",
+            AUDIT: "yes",
         }
         options = ClusterOptions.of(
             config.raft,

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from operator import eq
 
 from click.testing import CliRunner
+from support import audit_lines
 
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
@@ -90,6 +91,9 @@ def switchover(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNo
     mixed.workload = mixed.workload.at(target)
     assert (promoted["former"], promoted["to"]) == (_address(former), _address(target))
     assert call(leader, "GET", "/v1/source/primary")["server"] == _address(target)
+    if leader.version is Version.NEW:
+        last = call(leader, "GET", "/v1/source/primary")["last_promotion"]
+        assert last["requested_by"] == f"a client of {follower.name}"
 
     former.sql("STOP REPLICA")  # a switchover rejoins the former source by itself
     call(follower, "POST", "/v1/source/readmit", {"server": _address(former)})
@@ -182,6 +186,16 @@ def purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -
     status, refusal = follower.request("POST", "/v1/binlogs/purge", {"to": names[0]})
     assert status == 404
     assert names[0] in str(refusal)
+
+    # Only the new version writes audit lines. As the leader, it knows no more than the node that has asked.
+    if leader.version is Version.NEW:
+        line = audit_lines.of_file(leader.log, "purge")[-1]
+        assert line["via"] == follower.name
+    else:
+        line = audit_lines.of_file(follower.log, "POST /v1/binlogs/purge")[-1]
+        assert line["client"] == "127.0.0.1"
+    assert names[0] in line["arguments"]
+    assert line["result"] == "failed"
 
 
 @_forwards("order/free_disk")

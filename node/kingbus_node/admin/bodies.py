@@ -1,4 +1,6 @@
-"""The JSON request bodies of the admin API, validated before a command runs."""
+"""The JSON request bodies of the admin API, validated before a command runs. Their fields appear in audit lines,
+so none may hold a secret.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +12,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationErr
 
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.store.entry import Json
+from kingbus_node.util import audit
 from kingbus_node.util.addresses import MYSQL_PORT, RAFT_PORT, with_port
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.validation import explain
@@ -217,12 +220,14 @@ async def read_body(request: web.Request, model: type[_BodyT]) -> _BodyT:
     if request.content_type != "application/json":
         # This also blocks cross-site requests: browsers send this content type only after a CORS preflight.
         raise CommandRejected("expected a body of Content-Type: application/json", Rejection.WRONG_FORMAT)
+    if request.headers.get("Content-Encoding", "identity").lower() != "identity":
+        raise CommandRejected("expected an uncompressed body, without Content-Encoding", Rejection.WRONG_FORMAT)
     try:
         document: object = json.loads(await request.read())
     except (ValueError, RecursionError) as error:  # RecursionError: nested too deeply
         raise CommandRejected(f"expected a JSON object as body: {error}", Rejection.MALFORMED) from error
     try:
-        return model.model_validate(document)
+        body = model.model_validate(document)
     except ValidationError as error:
         messages = []
         for details in error.errors():
@@ -234,3 +239,6 @@ async def read_body(request: web.Request, model: type[_BodyT]) -> _BodyT:
                 messages.append(f"{path or 'the body'}: {explain(details, _PATTERNS.get(path))}")
         # The original error quotes the values, which may be secrets.
         raise CommandRejected("; ".join(dict.fromkeys(messages)), Rejection.INVALID) from None
+    if (entry := audit.current()) is not None:
+        entry.add_arguments(body.model_dump(mode="json", exclude_defaults=True))
+    return body

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import itertools
 import time
 from collections.abc import Callable
@@ -211,6 +212,7 @@ class CommandHandlers:
         `_START_TIMEOUT` and while its client is connected: a late start could undo a newer command.
         """
         deadline = time.monotonic() + _START_TIMEOUT
+        context = contextvars.copy_context()  # it holds the audit entry
         leaderless: LeaderlessError | None = None
 
         def start() -> _T:
@@ -222,7 +224,7 @@ class CommandHandlers:
 
         while True:
             try:
-                return await asyncio.get_running_loop().run_in_executor(self._threads, start)
+                return await asyncio.get_running_loop().run_in_executor(self._threads, context.run, start)
             except LeaderlessError as error:
                 if time.monotonic() + _RETRY_INTERVAL > deadline:
                     raise

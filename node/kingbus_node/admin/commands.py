@@ -116,6 +116,7 @@ class AdminCommands:
                 _QUERY_TIMEOUT if stream == _QUERY_RPC else _COMMAND_TIMEOUT,
                 {name: MethodType(command, self) for name, command in commands.items()},
                 None if stream == _SQL_PURGE_RPC else self._token_proofs,
+                is_audited=stream != _QUERY_RPC,
             )
             for stream, commands in _FORWARDED.items()
         }

@@ -159,6 +159,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "time": "The Unix time at which the promotion finished.",
         "former": "The previous source.",
         "to": "The server that replaced it.",
+        "requested_by": "Who asked for it, as text for people; null if a leader of an earlier release began it.",
     },
     "Losing": {
         "id": "The reader's ID, as in the list of replicas.",
@@ -207,6 +208,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "promotion": "The current step of a running promotion; null if there is none.",
         "warnings": "Conditions on the servers that Kingbus cannot verify.",
         "managed": "Kingbus may fence, drain and promote servers; null if the leader is of an earlier release.",
+        "last_promotion": "The last switchover or failover that has finished; null if none is known.",
     },
     "DrainResult": {
         "server": "The server's HOST:PORT.",

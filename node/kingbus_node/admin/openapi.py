@@ -35,6 +35,7 @@ class Route:
     media: str = JSON  # of the response
     by: HandledBy = "any"  # the node that handles it: the one that receives it, the leader, or all together
     access: Access = Access.ADMIN  # the least that a client needs, if the node has a token
+    is_quiet: bool = False  # it needs the admin token, but changes nothing and reads no binlog
     former_path: str | None = None  # still served, and the only path that earlier releases know
     former_query: Mapping[str, str] | None = None  # the current name of each former query parameter
 
@@ -50,6 +51,14 @@ class Route:
     @property
     def body_schema(self) -> Mapping[str, object] | None:
         return _schema(self.body)
+
+    @property
+    def is_audited(self) -> bool:
+        return self.access is Access.ADMIN and not self.is_quiet
+
+    @property
+    def is_streamed(self) -> bool:
+        return self.media in (BINLOG, LINES)
 
     @property
     def success(self) -> int:

@@ -1,5 +1,5 @@
 """Queries the admin APIs of the other nodes, and merges their responses. A request carries the `HOP` header, which
-limits the response to local state, and the client's ``Authorization`` header, because all nodes share one token.
+limits the response to local state, and the client's ``Authorization`` header, because all nodes share their tokens.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from kingbus_node.admin.health import combine
 from kingbus_node.admin.problems import PROBLEM
 from kingbus_node.api.binlogs import Binlog
 from kingbus_node.api.cluster import Health, Member
+from kingbus_node.api.connection import USER_HEADER
 from kingbus_node.api.findings import Finding
 from kingbus_node.util import older_nodes
 
@@ -65,8 +66,9 @@ class Peers:
         if member.admin is None:
             return None
         url, headers = member.admin.rstrip("/") + path, {HOP: self._node}
-        if "Authorization" in request.headers:
-            headers["Authorization"] = request.headers["Authorization"]
+        for name in ("Authorization", USER_HEADER):
+            if name in request.headers:
+                headers[name] = request.headers[name]
         limit = aiohttp.ClientTimeout(total=_TIMEOUT)
         try:  # no redirects: the token must not be sent anywhere else
             call = self._session.request(method, url, headers=headers, allow_redirects=False, timeout=limit)
@@ -127,6 +129,9 @@ def merge_status(
     replicas, extra = _deduplicate(replicas), list[Finding]()
     if blocked := [name for name, (_, body) in responses.items() if isinstance(body, dict) and body.get("blocked")]:
         extra.append(Finding("blocked, probably by a hung disk", advice="Check its disk", nodes=blocked))
+    if leader is not None and leader in responses and responses[leader][0] == HTTPStatus.UNAUTHORIZED:
+        summary = f"leader {leader} does not accept this token, so the status is incomplete"
+        extra.append(Finding(summary, advice="Give all nodes the same admin.token_file and admin.read_token_file"))
     if leader_health is not None:
         reports[leader] = asdict(leader_health)
     elif leader in failed:

@@ -23,7 +23,8 @@ def mute_bad_request_logs() -> None:
 
 
 def _is_server_error(record: logging.LogRecord) -> bool:
-    return record.exc_info is None or not isinstance(record.exc_info[1], HttpProcessingError)
+    # Before any middleware runs, aiohttp quotes an unknown Expect header, which fails if that is not UTF-8.
+    return record.exc_info is None or not isinstance(record.exc_info[1], HttpProcessingError | UnicodeEncodeError)
 
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

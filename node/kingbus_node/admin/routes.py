@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import functools
+import json
+
 from aiohttp import web
 
 from kingbus_node.admin import bodies
@@ -38,8 +41,12 @@ _FORGET = {"forget": "true: forget a disconnected replica that will not return, 
 def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHandler, secured: bool) -> list[Route]:
     """Return all routes. `secured` says whether ``/v1`` needs the bearer token on this node."""
 
+    @functools.cache  # anyone may ask for it
+    def openapi_text() -> str:
+        return json.dumps(document(routes, secured=secured))
+
     async def openapi(_request: web.Request) -> web.Response:
-        return web.json_response(document(routes, secured=secured))
+        return web.json_response(text=openapi_text())
 
     new_leader = flat_object(leader=("string", "The name of the new leader."))
     live = flat_object(live=("boolean", "Always true."))
@@ -109,7 +116,8 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               former_query={"away": "forget"}),
         Route("DELETE", "/v1/replicas/{id}/filtered", "Forget that a replica was filtered, once its data is replaced",
               commands.forget_filtered, by="leader"),
-        Route("GET", "/v1/serving", "Get the addresses and ids that a new replica needs", commands.serving, Serving),
+        Route("GET", "/v1/serving", "Get the addresses and ids that a new replica needs", commands.serving, Serving,
+              is_quiet=True),
         Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog], query=_FILES,
               access=Access.READ),
         Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, BinlogPosition,

@@ -16,6 +16,8 @@ from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.log import Log
+from kingbus_node.util import audit
+from kingbus_node.util.audit import AuditEntry
 from kingbus_node.util.control import CallError
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.wire.errors import ErrorCode
@@ -50,12 +52,13 @@ class ServeBackend:
         rpc.register(cluster, _STATUS_RPC, lambda _: admin_status.leader_fields(self._local_status()))
         rpc.register(cluster, _QUERY_RPC, self._handle_query)
 
-    def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
+    def purge(self, to_file: str | None, before: float | None, entry: AuditEntry | None) -> PurgeOutcome | None:
         unknown = CallError("Target log not found in binlog index", ErrorCode.UNKNOWN_TARGET_BINLOG)
         if to_file is not None and len(to_file) > _MAX_NAME:
             raise unknown
         try:
-            return self._commands.purge_for_client(to_file, before)
+            with audit.on_behalf_of(entry):  # the serve process writes its line
+                return self._commands.purge_for_client(to_file, before)
         except CommandRejected as error:
             if error.kind is Rejection.NOT_FOUND:
                 raise unknown from error

@@ -29,6 +29,7 @@ from kingbus_node.admin.openapi import BINLOG, Route
 from kingbus_node.admin.peers import Peers
 from kingbus_node.admin.problems import Handler, error_middleware, mute_bad_request_logs
 from kingbus_node.admin.query_handlers import QueryHandlers
+from kingbus_node.admin.request_audit import RefusalLog, run_audited
 from kingbus_node.admin.verify import VerifyHandler
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.raft.errors import ConsensusError
@@ -61,6 +62,7 @@ class AdminServer:
         self._metrics = metrics
         self.access = AccessControl(settings)
         self._routes: dict[web.AbstractRoute, Route] = {}
+        self._refusals = RefusalLog()
         self._limiter = ConnectionLimiter()
         self._peers: Peers
         self._history = History()
@@ -114,7 +116,13 @@ class AdminServer:
 
     async def _serve(self) -> None:
         mute_bad_request_logs()
-        runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=2.0, max_headers=_MAX_HEADERS)
+        runner = web.AppRunner(
+            self._application(),
+            access_log=None,
+            shutdown_timeout=2.0,
+            max_headers=_MAX_HEADERS,
+            auto_decompress=False,  # aiohttp would expand even the body of a refused request, without a limit
+        )
         files = self._settings.tls
         tls = None if files.cert is None else ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         peer_tls = None if files.ca is None else pem.client_context(files.ca)  # None: the system's CAs
@@ -138,6 +146,7 @@ class AdminServer:
             await self._limiter.close()
             await runner.cleanup()
             await self._peers.close()
+            self._refusals.end_window()
             self._commands.close()
             self._queries.close()
 
@@ -167,21 +176,22 @@ class AdminServer:
         if reason is not None:
             response.headers[STALE_HEADER] = " ".join(reason.split()).encode("ascii", "replace").decode()
 
-    def _needed_access(self, request: web.Request) -> Access:
-        route = self._routes.get(request.match_info.route)
-        if route is not None:
-            return route.access
-        return Access.READ if request.path.startswith("/v1/") else Access.PUBLIC  # the response is 404 or 405
-
     @web.middleware
     async def _authorize(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        needed = self._needed_access(request)
+        route = self._routes.get(request.match_info.route)
+        needed = _needed_access(request, route)
         granted = Access.PUBLIC
         if needed is not Access.PUBLIC:  # /livez never waits for a thread
             self._node.check_responsive()  # first, because all threads may be waiting for the disk
             granted = await self.access.granted(request)
         refused = self.access.refusal(request, needed, granted)
-        return await handler(request) if refused is None else refused
+        if refused is not None:
+            if needed is Access.ADMIN or "Authorization" in request.headers:  # the status page first tries without
+                self._refusals.add(request, route, refused.status)
+            return refused
+        if route is not None and route.is_audited:
+            return await run_audited(request, route, handler)
+        return await handler(request)
 
     def _application(self) -> web.Application:
         application = web.Application(
@@ -198,6 +208,12 @@ class AdminServer:
 
     def routes(self) -> list[Route]:
         return routes.table(self._queries, self._commands, self._verifier, secured=self.access.admin_token is not None)
+
+
+def _needed_access(request: web.Request, route: Route | None) -> Access:
+    if route is not None:
+        return route.access
+    return Access.READ if request.path.startswith("/v1/") else Access.PUBLIC  # the response is 404 or 405
 
 
 async def _poll(certificates: ReloadingFile[None]) -> None:

@@ -7,22 +7,28 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import getpass
 import http.client
 import json
 import os
+import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final, Self
+from urllib.parse import quote
 
 from kingbus_node.util.pem import client_context
 from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.tokens import authorization, clean_token, read_token
 
 DEFAULT_URL: Final = "http://127.0.0.1:8080"
+USER_HEADER: Final = "X-Kingbus-User"
+"""Names the client's user for the audit lines, in percent-encoded UTF-8. A node cannot verify it."""
 
 _CONNECT_TIMEOUT: Final = 3.0  # while there is another node left to try
+_MAX_USER: Final = 200  # characters; a node refuses a long header
 _STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE_HEADER`
 
 
@@ -40,6 +46,21 @@ class RefusedError(AdminError):
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
         self.status = status
+
+
+class AccessDeniedError(RefusedError):
+    """The token is wrong, or does not allow the request. This says nothing about the subject of the request."""
+
+
+def reported_user() -> str:
+    """Return the name that the nodes' audit lines give this process's user."""
+    if name := os.environ.get("KINGBUS_USER"):
+        return name
+    try:
+        login = getpass.getuser()
+    except (KeyError, OSError):  # a container may run under an id without a name
+        login = str(os.getuid())
+    return f"{login}@{socket.gethostname()}"
 
 
 class Display:
@@ -154,6 +175,7 @@ class AdminConnection:
     ) -> Iterator[http.client.HTTPResponse]:
         data = None if body is None else json.dumps(body).encode()
         headers = {"Accept": "application/json", "Connection": "close"}
+        headers[USER_HEADER] = quote(reported_user()[:_MAX_USER], safe="@", errors="replace")
         if data is not None:
             headers["Content-Type"] = "application/json"
         if self._token:
@@ -189,16 +211,17 @@ class AdminConnection:
                     continue
                 self.stale = stale and f"{self.url} may be out of date: {stale}"
                 if response.status >= 300:
-                    why = (
-                        self._unauthorized_message()
-                        if response.status == HTTPStatus.UNAUTHORIZED
-                        else _error_detail(response)
-                    )
-                    if response.status >= 500:
-                        raise NoResponseError(f"{self.url}: {why}")
-                    raise RefusedError(f"{self.url}: {why}", response.status)
+                    raise self._error_of(response)
                 yield response
                 return
+
+    def _error_of(self, response: http.client.HTTPResponse) -> AdminError:
+        if response.status == HTTPStatus.UNAUTHORIZED:
+            return AccessDeniedError(f"{self.url}: {self._unauthorized_message()}", response.status)
+        message = f"{self.url}: {_error_detail(response)}"
+        if response.status == HTTPStatus.FORBIDDEN:
+            return AccessDeniedError(message, response.status)
+        return NoResponseError(message) if response.status >= 500 else RefusedError(message, response.status)
 
     def _prefer(self, url: str) -> str:
         self._urls.remove(url)
@@ -237,7 +260,10 @@ class AdminConnection:
 
     def _unauthorized_message(self) -> str:
         if self._token:
-            return f"the node refused the token from {self._token_origin}: expected the one in its admin.token_file"
+            return (
+                f"the node refused the token from {self._token_origin}: expected the one in its admin.token_file or "
+                "admin.read_token_file"
+            )
         if self._token_file is not None:
             return f"the node requires a token, and {self._token_origin} is empty"
         return "the node requires a token: set KINGBUS_ADMIN_TOKEN or give --token-file"

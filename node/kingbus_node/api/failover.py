@@ -94,6 +94,7 @@ class LastPromotion:
     time: int
     former: str
     to: str
+    requested_by: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +154,7 @@ class Primary:
     promotion: str | None = None
     warnings: Sequence[str] = ()
     managed: bool | None = None
+    last_promotion: LastPromotion | None = None
 
 
 @dataclass(frozen=True, slots=True)

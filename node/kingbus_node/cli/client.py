@@ -35,8 +35,8 @@ node_options = all_of(
                  metavar="URL[,URL]...",
                  help="The admin API addresses of Kingbus nodes. The first that responds is used (env KINGBUS_ADMIN)."),
     click.option("--token-file", envvar="KINGBUS_ADMIN_TOKEN_FILE", metavar="FILE", type=FILE,
-                 help="A file with the admin token (env KINGBUS_ADMIN_TOKEN_FILE). The token can also be in "
-                      "KINGBUS_ADMIN_TOKEN."),
+                 help="A file with the admin token or the read-only token (env KINGBUS_ADMIN_TOKEN_FILE). The token "
+                      "can also be in KINGBUS_ADMIN_TOKEN."),
     click.option("--ca-file", envvar="KINGBUS_ADMIN_CA_FILE", metavar="FILE", type=FILE,
                  help="A file with the CA certificates that verify an https admin API. By default, the system's (env "
         "KINGBUS_ADMIN_CA_FILE)."),

@@ -10,13 +10,13 @@ from typing import Any
 import click
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.failover import Primary, PromotionResult
+from kingbus_node.api.failover import LastPromotion, Primary, PromotionResult
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.cli.client import with_client
 from kingbus_node.cli.drain.command import drain_server
 from kingbus_node.cli.install_plugin import install_plugin
 from kingbus_node.cli.options import all_of
-from kingbus_node.cli.output import Format, Report, numbered, output_option, printable, seconds, show, text
+from kingbus_node.cli.output import Format, Report, numbered, output_option, printable, seconds, show, text, utc
 from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.source_errant import errant
 from kingbus_node.cli.source_rejoin import rejoin_source
@@ -231,7 +231,7 @@ def show_primary(client: AdminClient, form: Format) -> None:
 
     The source is "protected" if it could fail now without losing a commit that a client saw succeed, and a candidate
     could replace it. If it is not protected, the output gives the reasons. It also estimates for how long writes would
-    stop if the source crashed now.
+    stop if the source crashed now, and says who asked for the last promotion.
     """
     primary = client.primary()
     show(client.last_json, form, _primary_report(primary))
@@ -304,10 +304,20 @@ def _primary_report(primary: Primary) -> Report:
             **numbered("Reason", primary.protected.reasons),
             **failover_time_rows(primary.protected),
             **({"Promotion": primary.promotion} if primary.promotion else {}),
+            **_last_promotion_rows(primary.last_promotion),
             **numbered("Warning", primary.warnings),
         }
     )
     return report.table(("candidate", "promotable", "access", "reason"), rows)
+
+
+def _last_promotion_rows(last: LastPromotion | None) -> dict[str, str]:
+    if last is None:
+        return {}
+    return {
+        "Last promotion": f"{utc(last.time)} from {text(last.former)} to {text(last.to)}",
+        "Requested by": text(last.requested_by or "unknown: the leader ran an earlier release"),
+    }
 
 
 def _promotion_report(result: PromotionResult) -> Report:

@@ -7,6 +7,8 @@ two nodes that each take the other for the leader.
 Each command is tried once. `LeaderlessError` means that it was not started and can be retried. If the leader is lost
 while running it, the outcome is unknown and it is not retried: a retry could undo a later command that has already been
 reported as successful.
+
+The leader writes an audit line for each forwarded command, in addition to the node that has received it.
 """
 
 from __future__ import annotations
@@ -20,8 +22,11 @@ from typing import Final, ParamSpec, TypeVar, get_type_hints
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.options import AUDIT
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
+from kingbus_node.util import audit, typed_json
 from kingbus_node.util.adapters import adapter
+from kingbus_node.util.audit import AuditEntry, Result
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
@@ -56,22 +61,25 @@ class LeaderForwarder:
         timeout: float,
         commands: Mapping[str, Callable[..., object]],
         proofs: Callable[[], Sequence[str]] | None,
+        *,
+        is_audited: bool = True,
     ) -> None:
         """Register `commands`, keyed by RPC name, for streams of the kind `stream`. `timeout` is seconds per command.
 
         `proofs` proves each valid admin token, this node's own first; a leader that has a token rejects others. It is
-        None for commands that the admin token does not guard.
+        None for commands that the admin token does not guard. `is_audited` is false for mere queries.
         """
         self._cluster = cluster
         self._stream = stream
         self._timeout = timeout
         self._proofs = proofs
+        self._is_audited = is_audited
         self._commands = commands
         self._names = {command: name for name, command in commands.items()}
         self._return_types: dict[str, type[object]] = {
             name: get_type_hints(command)["return"] for name, command in self._commands.items()
         }
-        rpc.register(cluster, stream, self._handle)
+        rpc.register_with_sender(cluster, stream, self._handle)
 
     def __call__(self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run `command` on the leader, and return its result. Raises LeaderlessError or another CommandRejected."""
@@ -92,7 +100,10 @@ class LeaderForwarder:
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
                 raise CommandRejected(text, Rejection.UNAVAILABLE, leader=None)
             raise LeaderlessError(text, None)
-        request = [name, arguments, options, next(iter(self._own_proofs()), "")]
+        request: list[object] = [name, arguments, options, next(iter(self._own_proofs()), "")]
+        entry = audit.current()
+        if entry is not None and AUDIT in cluster.info_of(leader):  # an earlier release would refuse the command
+            request.append(typed_json.encode(entry))
         try:
             response = rpc.call_leader(cluster, self._stream, request, self._timeout, _LeaderChanged(cluster, leader))
         except rpc.NoResponseError as error:
@@ -120,24 +131,36 @@ class LeaderForwarder:
                     f"cannot parse the response of {leader}: does it run another version?", Rejection.REMOTE_FAILED
                 )
 
-    def _handle(self, request: object) -> object:
+    def _handle(self, request: object, sender: str) -> object:
         match request:
-            case [str(name), list(arguments), dict(options), str(proof)] if name in self._commands:
+            case [str(name), list(arguments), dict(options), str(proof), *extras] if name in self._commands:
                 pass
             case _:
                 return _declined(CommandRejected("the leader does not support this command", Rejection.UNSUPPORTED))
         if not self._cluster.is_leader:
             return {"leads": False, "begun": False}
+        entry = _forwarded_entry(name, arguments, extras, sender)
+        with audit.audited(entry) if self._is_audited else contextlib.nullcontext():
+            return self._run(name, arguments, options, proof, entry)
+
+    def _run(
+        self, name: str, arguments: Sequence[object], options: Mapping[str, object], proof: str, entry: AuditEntry
+    ) -> object:
+        """Run a forwarded command, set the result of `entry`, and return the response."""
         try:
             self._check_proof(proof)
             result = self._commands[name](*arguments, **options)
         except NotLeaderError as error:
-            return {"leads": False, "begun": isinstance(error, OutcomeUnknownError)}
+            has_begun = isinstance(error, OutcomeUnknownError)
+            entry.result = Result.UNKNOWN if has_begun else Result.FAILED
+            return {"leads": False, "begun": has_begun}
         except CommandRejected as rejection:
+            entry.set_status(rejection.kind.value)
             return _declined(rejection)
         except Exception:  # an RPC boundary: log the error here, and still respond
             logger.exception("the forwarded command %s failed", name)
             return _declined(CommandRejected("the command failed on the leader: see its log", Rejection.INTERNAL))
+        entry.result = Result.OK
         encoded = adapter(self._return_types[name]).dump_python(result, mode="json")
         return {"answer": encoded, "index": self._cluster.commit_index}
 
@@ -152,6 +175,17 @@ class LeaderForwarder:
                 "admin.token_file must be the same on all nodes",
                 Rejection.FORBIDDEN,
             )
+
+
+def _forwarded_entry(name: str, arguments: Sequence[object], extras: Sequence[object], sender: str) -> AuditEntry:
+    """Return the audit entry in the `extras` of a request. Earlier releases send none, so describe the RPC instead."""
+    try:
+        entry: AuditEntry = typed_json.decode(AuditEntry, extras[0])
+    except (IndexError, TypeError):
+        entry = AuditEntry(name)
+        entry.add_arguments({"values": arguments or None})
+    entry.via = sender
+    return entry
 
 
 def _declined(rejection: CommandRejected) -> object:

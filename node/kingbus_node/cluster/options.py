@@ -19,6 +19,8 @@ MARKED_DUMPS = "marked_dumps"
 """The key by which a node says that it marks its semi-sync dumps on the source: see `source.other_replicas`."""
 STALL_CAUSES = "stall_causes"
 """The key by which a node says that it knows the causes ``server`` and ``transaction`` of waiting commits."""
+AUDIT = "audit"
+"""The key by which a node says that it accepts an `AuditEntry` with a forwarded command."""
 
 
 class PeerTlsError(RaftError):

@@ -114,6 +114,11 @@ def call_others(cluster: Cluster, kind: str, request: object, timeout: float) ->
 
 def register(cluster: Cluster, kind: str, handler: Callable[[object], object]) -> None:
     """Register `handler` as the handler for requests of this kind. Each request runs in its own thread."""
+    register_with_sender(cluster, kind, lambda request, _sender: handler(request))
+
+
+def register_with_sender(cluster: Cluster, kind: str, handler: Callable[[object, str], object]) -> None:
+    """Like `register`, for a handler that also takes the name of the calling node."""
 
     def serve(connection: socket.socket, peer: Hello) -> None:
         try:
@@ -121,7 +126,7 @@ def register(cluster: Cluster, kind: str, handler: Callable[[object], object]) -
             with connection.makefile("rb") as lines:
                 line = lines.readline(_MAX_REQUEST)
             if line.endswith(b"\n"):  # otherwise the caller was cut off, and assumes that nothing arrived
-                connection.sendall(_json_line(handler(json.loads(line))))
+                connection.sendall(_json_line(handler(json.loads(line), peer.name)))
         except (OSError, ValueError, RecursionError) as error:  # RecursionError: deeply nested JSON
             logger.debug("cannot respond to the %s request from %s: %s", kind, peer.name, error)
 

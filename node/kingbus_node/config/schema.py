@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -436,7 +437,7 @@ def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
     yield (
         f"{' and '.join(exposed)}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
         "node and become the leader. Create certificates once, for the hosts of all nodes:\n"
-        f"  kingbus certs {host} OTHER-HOST OTHER-HOST\n"
+        f"  kingbus certs {shlex.quote(host)} OTHER-HOST OTHER-HOST\n"
         "Then copy each host's directory to that host, as `peer` beside this file, and add to `raft`:\n"
         "  tls: {ca: peer/ca.crt, cert: peer/tls.crt, key: peer/tls.key}\n"
         "On a trusted network, you can set `insecure: true` instead"

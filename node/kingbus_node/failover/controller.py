@@ -43,7 +43,7 @@ from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin, without_lo
 from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.faults import source_fault
-from kingbus_node.failover.history import settle_failover
+from kingbus_node.failover.history import last_promotion, settle_failover, with_requester
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage_watch import OutageWatch
 from kingbus_node.failover.outlook import (
@@ -66,7 +66,7 @@ from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutcomeUnkn
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, Promotion, ReadRoute
-from kingbus_node.util import runtime
+from kingbus_node.util import audit, runtime
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -100,9 +100,10 @@ class FailoverController:
         self._runner = PromotionRunner(self.topology, ingest, switcher)
         self._reconciler = TopologyReconciler(self.topology, ingest, self._runner)
         self.doubts = DoubtRecorder(self.topology, ingest)
-        self._automatic = AutomaticFailover(self.topology, self._request_promotion)
+        self._automatic = AutomaticFailover(self.topology, self._request_failover)
         self._watch = OutageWatch(self.topology, cluster, ingest, self._wake)
-        self._drainer = Drainer(self.topology, switcher, self._request_promotion)
+        self._drainer = Drainer(self.topology, switcher, self._request_for_drain)
+        self._drain_requesters: dict[str, str | None] = {}  # by server, while the command waits
         self.thread = LeaderThread("failover", self._lead)
         self._changed = self.thread.changed
         self._woken = False
@@ -127,6 +128,7 @@ class FailoverController:
             promotion=None if promotion is None else f"promoting {promotion.to} to replace {promotion.former}: {step}",
             warnings=list(warnings(seen)),
             managed=seen.is_managed,
+            last_promotion=last_promotion(seen.metadata),
         )
 
     def outlook(self) -> Outlook:
@@ -155,7 +157,7 @@ class FailoverController:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
                 raise CommandRejected(text)
             promotion = Promotion(0, str(target), str(former), accept_loss)
-            promotion = replace(promotion, number=self._request_promotion(leader_term, promotion))
+            promotion = replace(promotion, number=self._request_promotion(leader_term, promotion, audit.requester()))
         progress = self._progress(promotion.number)
         with self._changed:
             self._changed.wait_for(lambda: progress.done or leader_term.ended, _COMMAND_TIMEOUT)
@@ -238,7 +240,11 @@ class FailoverController:
             is_open = self._drainer.undo(leader_term, endpoint)
             notes = [] if is_open else [f"{endpoint} is still fenced: `kingbus status` says why"]
             return DrainResult(str(endpoint), "undone", str(self.topology.source()), warnings=notes)
-        self._drainer.drain(leader_term, endpoint)
+        self._drain_requesters[str(endpoint)] = audit.requester()
+        try:
+            self._drainer.drain(leader_term, endpoint)
+        finally:
+            self._drain_requesters.pop(str(endpoint), None)
         seen = self.topology.observe()
         with self._changed:
             last = self._progress_by_id.get(seen.metadata.promotion_count, Progress())
@@ -297,7 +303,15 @@ class FailoverController:
         with self._changed:
             return self._progress_by_id.setdefault(number, Progress())
 
-    def _request_promotion(self, leader_term: LeaderTerm, promotion: Promotion) -> int:
+    def _request_failover(self, leader_term: LeaderTerm, promotion: Promotion) -> int:
+        return self._request_promotion(leader_term, promotion, "automatic failover")
+
+    def _request_for_drain(self, leader_term: LeaderTerm, promotion: Promotion) -> int:
+        cause = f"the drain of {promotion.former}"
+        requester = self._drain_requesters.get(promotion.former)  # the shutdown hook drains without a command
+        return self._request_promotion(leader_term, promotion, f"{requester}, through {cause}" if requester else cause)
+
+    def _request_promotion(self, leader_term: LeaderTerm, promotion: Promotion, requester: str | None) -> int:
         """Commit a promotion request, which supersedes any earlier one, and return its number."""
         number = 0
 
@@ -305,7 +319,8 @@ class FailoverController:
             nonlocal number
             number = metadata.promotion_count + 1
             self._progress(number)  # register now: a later request fails only the earlier ones that it finds
-            return Metadata.promotion.to(replace(promotion, number=number)) | Metadata.promotion_count.to(number)
+            request = Metadata.promotion.to(replace(promotion, number=number)) | Metadata.promotion_count.to(number)
+            return request | with_requester(metadata, number, requester)
 
         with as_rejection():
             self._ingest.metadata.commit(leader_term, change, "the promotion request")

@@ -68,7 +68,25 @@ def later_promotion(metadata: Metadata, source: str) -> LastPromotion | None:
     last, failover = metadata.last_promotion, _stored_failover(metadata, source)
     if last is None or (failover is not None and last.number <= failover.number):
         return None
-    return LastPromotion(last.time, last.former, last.to)
+    return last_promotion(metadata)
+
+
+def last_promotion(metadata: Metadata) -> LastPromotion | None:
+    """Return the last switchover or failover that has finished."""
+    if (last := metadata.last_promotion) is None:
+        return None
+    return LastPromotion(last.time, last.former, last.to, metadata.promotion_requesters.get(str(last.number)))
+
+
+def with_requester(metadata: Metadata, number: int, requester: str | None) -> Changes:
+    """Return the change that records who has asked for a new promotion. That one may fail, so the requesters of the
+    last one and of a running one are kept.
+    """
+    kept = {str(one.number) for one in (metadata.last_promotion, metadata.promotion) if one is not None}
+    requesters = {key: name for key, name in metadata.promotion_requesters.items() if key in kept}
+    if requester is not None:
+        requesters[str(number)] = requester
+    return Metadata.promotion_requesters.to(requesters)
 
 
 def open_rejoins(metadata: Metadata, config: Config, now: float) -> Changes:

@@ -37,6 +37,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.space import DiskSpace
+from kingbus_node.util import audit
 from kingbus_node.util.threads import Background
 
 logger = logging.getLogger(__name__)
@@ -280,7 +281,7 @@ class RetentionController(Background):
             return PurgeOutcome(plan.oldest.name, 0, plan.held, readers=plan.readers)
         self._check_archived(plan.oldest)
         if not dry_run:
-            self._commit_purge(leader_term, plan, "requested by an administrator")
+            self._commit_purge(leader_term, plan, f"requested by {audit.requester() or 'an administrator'}")
         return PurgeOutcome(plan.oldest.name, plan.files, plan.held, plan.readers)
 
     def _check_archived(self, oldest: FileInfo) -> None:

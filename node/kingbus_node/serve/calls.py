@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import KillOutcome, PurgeOutcome
+from kingbus_node.util.audit import AuditEntry
 
 if TYPE_CHECKING:  # slow to import
     from kingbus_node.serve.passthrough.route import Route
@@ -48,7 +49,7 @@ class Backend(Protocol):
     def source_status(self) -> dict[str, str | int | None]:
         """Return the row of SHOW REPLICA STATUS, or {} for none; see `admin.status.replica_status`."""
 
-    def purge(self, to_file: str | None, before: float | None, /) -> PurgeOutcome | None:
+    def purge(self, to_file: str | None, before: float | None, entry: AuditEntry | None, /) -> PurgeOutcome | None:
         """Run PURGE BINARY LOGS TO a file or BEFORE a Unix time. A `CallError`'s code is a MySQL error number."""
 
     def ask_source(self, query: SourceQuery, seconds: float, /) -> int | None:

@@ -33,6 +33,7 @@ from kingbus_node.serve.users import load_users
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.reader import FileFinder
 from kingbus_node.util.addresses import listen
+from kingbus_node.util.audit import AuditEntry
 from kingbus_node.util.children import ChildProcess
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
 from kingbus_node.util.wakeup import Wakeup
@@ -58,7 +59,7 @@ class NoSource:
     def source_status(self) -> dict[str, str | int | None]:
         return {}
 
-    def purge(self, _to_file: str | None, _before: float | None, /) -> NoReturn:
+    def purge(self, _to_file: str | None, _before: float | None, _entry: AuditEntry | None, /) -> NoReturn:
         raise CallError("this server does not support PURGE BINARY LOGS")
 
     def ask_source(self, _query: SourceQuery, _seconds: float, /) -> None:

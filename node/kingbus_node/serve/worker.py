@@ -47,6 +47,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
 from kingbus_node.store.reader import FileFinder, LogReader
 from kingbus_node.store.state import LogState
+from kingbus_node.util import audit
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket, NoReplyError
 from kingbus_node.wire.commands import DumpRequest
@@ -527,14 +528,20 @@ class _NodeServices:
 
     @_client_errors("the purge continues, but has not been committed yet")
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
-        return self._core.call(_PURGE_SECONDS, Backend.purge, to_file, before)
+        return self._core.call(_PURGE_SECONDS, Backend.purge, to_file, before, audit.current())
 
     @_client_errors()
     def source_status(self) -> dict[str, str | int | None]:
         return self._core.call(_REQUEST_SECONDS, Backend.source_status)
 
 
+def _create_worker(settings: WorkerSettings, core: ControlSocket) -> Worker:
+    if not settings.options.finite:  # a restore's log is the user's terminal
+        audit.ignore_log_level()
+    return Worker(settings, core)
+
+
 if __name__ == "__main__":
     threading.stack_size(_STACK_BYTES)
     share_one_heap()
-    run_child(Worker)
+    run_child(_create_worker)

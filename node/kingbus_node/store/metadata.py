@@ -316,6 +316,7 @@ class Metadata(Mapping[str, Json]):
     promotion: Key[Promotion | None] = Key("promotion", None)  # in progress
     promotion_count: Key[int] = Key("promotions", 0)
     last_promotion: Key[FinishedPromotion | None] = Key("finished_promotion", None)  # recognizes a repeated command
+    promotion_requesters: Key[Mapping[str, str]] = Key("promotion_requesters", {})  # of the latest ones, by number
     next_failover: Key[StoredFailover | None] = Key("next_failover", None)
     last_failover: Key[StoredFailover | None] = Key("last_failover", None)
     # False while no server is writable; None if Kingbus has never changed an access mode.

@@ -219,7 +219,7 @@ def test_forwarded_command_is_not_forwarded_again(kitchens: list[Kitchen], monke
 
     def record_request(request: object) -> object:
         received.set()
-        return answer(request)
+        return answer(request, "sender")
 
     rpc.register(other.node.cluster, STREAM, record_request)
     monkeypatch.setattr(Cluster, "leader", property(lambda _: other.node.name))

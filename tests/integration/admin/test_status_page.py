@@ -1,4 +1,4 @@
-"""The status page in a browser, for a real cluster that is healthy, degraded and down.
+"""The status page in a browser, for a real cluster that is healthy, degraded and down, with a read-only token.
 
 `make pictures` saves screenshots for the docs.
 """
@@ -9,8 +9,10 @@ import os
 from pathlib import Path
 
 import pytest
+import yaml
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.tools.browser import Page, browser
 
 from kingbus_node.binlog.constants import Flavor
@@ -32,8 +34,23 @@ def fits(page: Page) -> bool:
     return bool(page.evaluate("document.documentElement.scrollWidth <= innerWidth"))
 
 
+def add_read_token(node: NodeProcess, token: str) -> None:
+    """Give a running node its first read-only token."""
+    configuration = node.configuration()
+    configuration["admin"]["read_token_file"] = "read-token"
+    (node.directory / "kingbus.yaml").write_text(yaml.safe_dump(configuration))
+    _, reloaded = node.request("POST", "/v1/config/reload")
+    assert reloaded["needs_restart"] == []
+    (node.directory / "read-token").write_text(token)
+
+
+def log_in(page: Page, token: str) -> None:
+    page.evaluate(f"document.getElementById('token').value = '{token}'; document.querySelector('form button').click()")
+
+
 def test_status_page_shows_healthy_degraded_down_and_stale(pool: Pool, tmp_path: Path) -> None:
-    chain = ClusterChain.start(pool, Flavor.MYSQL, settings={"raft": {"election_timeout": "1s"}})
+    settings = {"raft": {"election_timeout": "1s"}, "admin": {"token_file": "token"}}
+    chain = ClusterChain.start(pool, Flavor.MYSQL, settings=settings)
     leader, (viewed, other) = chain.leader, chain.cluster.followers(chain.leader)
     replica = chain.replica(leader)
     chain.workload.small()
@@ -41,6 +58,13 @@ def test_status_page_shows_healthy_degraded_down_and_stale(pool: Pool, tmp_path:
     with browser(tmp_path / "browser.log") as page:
         page.screen(*DESK)
         page.open(f"http://{viewed.place.host}:{viewed.admin_port}/")
+        page.wait_for("Show the status")
+        log_in(page, "on-call")
+        page.wait_for("The node rejected this token")
+        assert leader.name not in page.text()
+        for node in (leader, viewed, other):
+            add_read_token(node, "on-call")
+        log_in(page, "on-call")
         page.wait_for("Healthy: all is well")
         page.wait_for("30d: the source keeps its binlogs")
         uuid = str(replica.value("SELECT @@server_uuid"))

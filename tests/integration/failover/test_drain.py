@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -111,7 +112,9 @@ def test_drain_switches_over_and_the_restarted_server_returns(begin, release):
         db1.start()
         wait_until(lambda: "'door': 'readable'" in str(stage.view()), 90, "the old source to rejoin")
         stage.wait_protected()
-        outputs.check(PAGE, "## Check the result", kingbus(node, "source", "primary").stdout, names)
+        primary = kingbus(node, "source", "primary").stdout
+        outputs.check(PAGE, "## Check the result", primary, names)
+        assert f"@{socket.gethostname()} from 127.0.0.1, through the drain of {stage.name(db1)}" in primary
 
         assert run_hook(db2).stderr == ""
         assert stage.wait_source(other_than=db2) is db1  # a slow switchover ends after the fence

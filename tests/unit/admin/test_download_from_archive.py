@@ -8,6 +8,7 @@ import threading
 from contextlib import closing, contextmanager
 
 import pytest
+from support import audit_lines
 from unit.admin.fakes import FakeCommands, FakeNode
 
 from kingbus_node.admin.metrics import Metrics
@@ -39,10 +40,12 @@ def download(node):
 
 
 def test_archive_failure_aborts_download_without_traceback(caplog):
+    lines = audit_lines.Captured(caplog)
     with download(FailingNode()) as client, pytest.raises((http.client.IncompleteRead, ConnectionError)):
         client.getresponse().read()
     assert "the download of binlog.000001 was aborted: the store is down" in caplog.text
     assert "Traceback" not in caplog.text
+    assert [line["result"] for line in lines()] == ["unknown"]
 
 
 def test_client_that_leaves_midway_is_no_error(caplog):

@@ -34,6 +34,10 @@ reference is available as OpenAPI at `/openapi.json`.
   for the others. Both files are reloaded when they change. Without `admin.token_file`, the API listens only on
   loopback, and under `/v1` the `Host` header must be an IP address, `localhost` or the name in `admin.advertise`.
   Cross-site requests cannot change anything.
+- **Paths without a token** show no user names, but the metrics [name the managed servers](security.md#tokens).
+- **Audit.** Commands and reads of binlog contents are [logged](security.md#audit-lines). Send your name in the header
+  `X-Kingbus-User`, as percent-encoded UTF-8.
+- **Bodies** are uncompressed JSON of at most 64 KiB. A body with a `Content-Encoding` gets status 415.
 - **Errors** are RFC 9457 problem details (`application/problem+json`). `detail` is the message. Some errors have more
   fields: `missing` (GTIDs that a new source lacks), `leader`, `reasons` (why a node is not ready).
 - **Units** are bytes, seconds and Unix time. `null` means "unknown" or "not applicable", never zero.

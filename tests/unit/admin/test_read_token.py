@@ -5,10 +5,13 @@ from __future__ import annotations
 import re
 
 import pytest
+from click.testing import CliRunner
 from unit.admin.servers import ask, trio
 
+from kingbus_node.cli.app import main
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import AdminSettings
+from kingbus_node.util import logging_setup
 from kingbus_node.util.rotating import companions
 
 PUBLIC = {"/", "/livez", "/readyz", "/route", "/metrics", "/openapi.json", "/v1/source/primary/{server}"}
@@ -58,6 +61,44 @@ def test_reader_gets_the_status_of_all_nodes(cluster):
     status = cluster.ask("node-2", "/v1/status", "reader").json
     assert status["silent"] == []
     assert status == cluster.ask("node-2", "/v1/status", "admin").json
+
+
+def test_status_says_that_the_leader_lacks_the_read_token(cluster):
+    cluster.servers["node-1"].access.reload(AdminSettings())
+    verdict = cluster.ask("node-2", "/v1/status", "reader").json["verdict"]
+    assert "leader node-1 does not accept this token" in verdict["text"]
+
+
+@pytest.fixture
+def run_as_reader(cluster, read_file, monkeypatch):
+    monkeypatch.setattr(logging_setup, "configure", lambda *_: None)  # it would outlast this test
+    monkeypatch.chdir(read_file.parent)
+    options = ["--admin", str(cluster.servers["node-1"].address), "--token-file", str(read_file)]
+    return lambda command: CliRunner().invoke(main, [*command.split(), *options], catch_exceptions=False)
+
+
+def test_commands_that_only_look_work_with_the_read_token(run_as_reader):
+    for command in (
+        "status", "members list", "leader show", "replicas list --all", "source show", "source primary",
+        "source errant list", "binlogs list", "gtid executed", "gtid purged", "archive status",
+    ):  # fmt: skip
+        done = run_as_reader(command)
+        assert done.exit_code == 0, (command, done.output)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "source stop", "source promote --dry-run", "source rejoin db2", "leader transfer", "members remove node-3",
+        "binlogs purge --to binlog.000002 --yes", "binlogs purge --to binlog.000002 --keep-archived",
+        "binlogs find --time 1h", "binlogs search --table shop.orders", "binlogs search --table shop.orders --time 1h",
+        "binlogs events binlog.000001", "verify",
+    ],
+)  # fmt: skip
+def test_other_commands_ask_for_the_admin_token(run_as_reader, command):
+    done = run_as_reader(command)
+    assert done.exit_code == 1, done.output
+    assert done.stderr.endswith("use the admin token\n")
 
 
 def test_both_read_tokens_are_valid_during_a_rotation(cluster, read_file):

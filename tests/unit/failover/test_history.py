@@ -6,7 +6,14 @@ import pytest
 from unit.failover.observations import observation
 
 from kingbus_node.api.failover import LastPromotion
-from kingbus_node.failover.history import announce_failover, last_failover, later_promotion, settle_failover
+from kingbus_node.failover.history import (
+    announce_failover,
+    last_failover,
+    last_promotion,
+    later_promotion,
+    settle_failover,
+    with_requester,
+)
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address
@@ -37,6 +44,16 @@ def test_failover_counts_from_the_switch_even_if_its_leader_dies_there():
     failover = last_failover(metadata, B)
     assert (failover.former, failover.to, failover.automatic) == (A, B, True)
     assert last_failover(finished(metadata, B), C) == failover
+
+
+def test_requester_is_that_of_the_promotion_that_finished():
+    metadata = Metadata(with_requester(Metadata(), 1, "first")) | {"finished_promotion": [1, B, A, 100]}
+    for abandoned in (2, 3):
+        metadata |= with_requester(metadata, abandoned, "second")
+    assert last_promotion(metadata).requested_by == "first"
+    assert set(metadata.promotion_requesters) == {"1", "3"}
+    by_earlier_release = metadata | {"finished_promotion": [4, A, B, 200]}
+    assert last_promotion(by_earlier_release).requested_by is None
 
 
 def test_abandoned_failover_leaves_the_earlier_one():

@@ -11,6 +11,7 @@ from decimal import Decimal
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support import audit_lines
 from unit.serve.fakes import CLUSTER_UUID, SOURCE_UUID
 from unit.serve.sql_client import Connection
 
@@ -592,6 +593,25 @@ def test_kill_reaches_other_connections(mysql: Connection) -> None:
     assert (mysql.neighbours.killed, mysql.neighbours.interrupted) == ([7], [7])
     refused = mysql.error("KILL 999999")
     assert (refused.code, refused.message) == (1094, "Unknown thread id: 999999")
+
+
+def test_commands_and_reads_of_events_have_audit_lines(mysql, caplog):
+    lines = audit_lines.Captured(caplog)
+    mysql.ok("PURGE BINARY LOGS /* a comment is not logged */ TO 'binlog.000002'")
+    mysql.ok("PURGE BINARY LOGS BEFORE '2026-01-02'")
+    mysql.ok("KILL QUERY 7")
+    mysql.error("KILL 999999")
+    mysql.rows("SHOW BINARY LOGS")
+    mysql.info.privileges = frozenset()
+    mysql.error("SHOW BINLOG EVENTS IN 'binlog.000002' FROM 157")
+    assert [(line["action"], line["arguments"], line["result"], line.get("code")) for line in lines()] == [
+        ("PURGE BINARY LOGS", "to=binlog.000002", "ok", None),
+        ("PURGE BINARY LOGS", "before=1767312000.0", "ok", None),
+        ("KILL QUERY", "id=7", "ok", None),
+        ("KILL", "id=999999", "failed", "1094"),
+        ("SHOW BINLOG EVENTS", "name=binlog.000002 position=157", "denied", "1227"),
+    ]
+    assert {(line["user"], line["client"]) for line in lines()} == {(mysql.info.user, mysql.info.host)}
 
 
 def test_killing_own_connection_returns_an_error(mysql: Connection, mariadb: Connection) -> None:

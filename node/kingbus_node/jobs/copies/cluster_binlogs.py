@@ -6,7 +6,7 @@ from collections.abc import Generator, Iterator
 from functools import partial
 
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.connection import RefusedError
+from kingbus_node.api.connection import AccessDeniedError, RefusedError
 from kingbus_node.binlog.constants import BINLOG_MAGIC, HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.mariadb import MariadbGtid
@@ -28,6 +28,8 @@ class ApiBinlogs:
         """Return where a transaction starts, or None if no file has it."""
         try:
             found = self._client.find_gtid(gtid)
+        except AccessDeniedError:
+            raise
         except RefusedError:
             return None
         return FilePosition(found.file, found.position)
@@ -48,6 +50,8 @@ class ApiBinlogs:
         try:
             with self._client.download_binlog(*position) as read:
                 header = read(len(BINLOG_MAGIC) + HEADER_LENGTH).removeprefix(BINLOG_MAGIC)
+        except AccessDeniedError:
+            raise
         except RefusedError:
             return None
         return EventHeader.parse(header).timestamp if len(header) == HEADER_LENGTH else None

@@ -7,6 +7,8 @@ and MariaDB 10.11.19, because clients convert values by type and look them up by
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from decimal import Decimal
 from typing import Final
 
@@ -50,6 +52,7 @@ from kingbus_node.serve.sql.statements import (
 from kingbus_node.serve.sql.variables import Changes
 from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.store.source_variables import VariableValue
+from kingbus_node.util.audit import AuditEntry, Result, audited
 from kingbus_node.wire import limits
 from kingbus_node.wire.capabilities import ServerStatus
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error, fatal_error
@@ -57,6 +60,11 @@ from kingbus_node.wire.resultset import Ok, ResultSet
 
 SqlResult = Ok | ResultSet
 _TRUNCATED_WRONG_VALUE: Final = 1292
+_AUDIT_RESULTS: Final[dict[int, Result]] = {
+    ErrorCode.SPECIFIC_ACCESS_DENIED: Result.DENIED,
+    ErrorCode.KILL_DENIED: Result.DENIED,
+    ErrorCode.UNKNOWN_ERROR: Result.UNKNOWN,  # also sent after a timeout, or the loss of the leader
+}
 
 
 class SqlSession(SessionState):
@@ -95,7 +103,8 @@ class SqlSession(SessionState):
             case Show():
                 return show_other(self, parsed)
             case ShowBinlogEvents():
-                return show_events(self, parsed)
+                with self._audited("SHOW BINLOG EVENTS", name=parsed.file, position=parsed.position):
+                    return show_events(self, parsed)
             case ShowGrants():
                 return show_grants(self, parsed)
             case Kill():
@@ -105,11 +114,25 @@ class SqlSession(SessionState):
                 self.use(parsed.database)
                 return Ok()
             case PurgeLogs():
-                return self._purge(parsed)
+                with self._audited("PURGE BINARY LOGS", to=parsed.to_file) as entry:
+                    return self._purge(parsed, entry)
             case NoOp():
                 return Ok()
             case _:
                 raise AssertionError(f"a statement without an answer: {parsed!r}")
+
+    @contextmanager
+    def _audited(self, action: str, **arguments: object) -> Iterator[AuditEntry]:
+        entry = AuditEntry(action, self.info.host, self.info.user)
+        entry.add_arguments(arguments)
+        with audited(entry):
+            try:
+                yield entry
+            except MySQLError as exc:
+                entry.result = _AUDIT_RESULTS.get(exc.code, Result.FAILED)
+                entry.code = exc.code
+                raise
+            entry.result = Result.OK
 
     def kill(self, connection_id: int, *, query_only: bool = False) -> None:
         """Execute KILL or COM_PROCESS_KILL. Killing another user's connection needs CONNECTION ADMIN."""
@@ -120,6 +143,11 @@ class SqlSession(SessionState):
             code = ErrorCode.CONNECTION_KILLED if self.view.mariadb else ErrorCode.QUERY_INTERRUPTED
             text = "Connection was killed" if self.view.mariadb else INTERRUPTED
             raise fatal_error(code, text)
+        with self._audited("KILL QUERY" if query_only else "KILL", id=connection_id):
+            self._kill_other(connection_id, target, query_only=query_only)
+
+    def _kill_other(self, connection_id: int, target: int, *, query_only: bool) -> None:
+        """End this node's connection `target`, which the client has named `connection_id`."""
         owner = None if Privilege.CONNECTION_ADMIN in self.info.privileges else self.info.user
         at_source = None if self.source is None else self.source.current_session(target)
         match self.node.kill(target, owner, query_only=query_only):
@@ -133,13 +161,14 @@ class SqlSession(SessionState):
                 if self.source is not None and at_source is not None:
                     self.source.interrupt(at_source)
 
-    def _purge(self, statement: PurgeLogs) -> Ok:
+    def _purge(self, statement: PurgeLogs, entry: AuditEntry) -> Ok:
         self.check_privilege("PURGE")
         before: float | None = None
         if statement.before is not None:
             before = to_unix_seconds(evaluate(self, statement.before), statement.interval, self.time_zone())
             if before is None:
                 raise error(ErrorCode.WRONG_ARGUMENTS, "Incorrect arguments to PURGE LOGS BEFORE")
+            entry.add_arguments({"before": before})
         outcome = self.node.purge(statement.to_file, before)
         if outcome is None or not outcome.held or self.view.mariadb:  # MariaDB keeps files in use without a warning
             return Ok()

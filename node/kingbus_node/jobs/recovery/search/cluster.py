@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus_node.api.binlogs import Binlog, BinlogPosition
 from kingbus_node.api.client import AdminClient
-from kingbus_node.api.connection import AdminError, NoResponseError
+from kingbus_node.api.connection import AccessDeniedError, AdminError, NoResponseError
 from kingbus_node.binlog.commit_time import SECOND
 from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION
 from kingbus_node.binlog.position import FilePosition
@@ -70,10 +70,10 @@ class ServedBinlogs:
         """Return the first transaction from `second` on; None if that is before or after all binlogs."""
         try:
             return self._client.find_time(second)
-        except NoResponseError:
+        except (NoResponseError, AccessDeniedError):
             raise
         except AdminError:
-            return None  # any other reason, such as a wrong token, stops the next request too
+            return None
 
     def _download(self, name: str, position: int) -> Iterator[bytes]:
         try:
@@ -82,6 +82,8 @@ class ServedBinlogs:
                     raise AdminError(f"{self._client.url} sent something else than a binlog file")
                 while chunk := read(CHUNK):
                     yield chunk
+        except AccessDeniedError:
+            raise
         except AdminError as error:
             self._error = str(error)
             raise IncompleteError from error
