@@ -240,5 +240,5 @@ async def read_body(request: web.Request, model: type[_BodyT]) -> _BodyT:
         # The original error quotes the values, which may be secrets.
         raise CommandRejected("; ".join(dict.fromkeys(messages)), Rejection.INVALID) from None
     if (entry := audit.current()) is not None:
-        entry.add_arguments(body.model_dump(mode="json", exclude_defaults=True))
+        entry.add_arguments(body.model_dump(exclude_defaults=True))
     return body

@@ -44,5 +44,5 @@ def test_the_message_names_the_field_and_what_was_expected(model, body, message)
         return json.dumps(body).encode()
 
     with pytest.raises(CommandRejected) as refused:
-        asyncio.run(bodies.read_body(SimpleNamespace(content_type="application/json", read=read), model))
+        asyncio.run(bodies.read_body(SimpleNamespace(content_type="application/json", headers={}, read=read), model))
     assert (refused.value.kind, str(refused.value)) == (Rejection.INVALID, message)
