@@ -208,7 +208,9 @@ def rejoin(site: Site) -> None:
 def retire(site: Site) -> None:
     page = "docs/tasks/retire-a-server.md"
     site.follow(page, RUN)
-    assert "db1" not in site.watch(page, CHECK, until=r"^Source +db2:3306, writable")
+    primary = site.watch(page, CHECK, until=r"^Source +db2:3306, writable")
+    assert "db1" not in re.sub(r"Last promotion .*", "", primary)
+    assert re.search(r"^Requested by +\S+ from 127\.", primary, re.MULTILINE)
     assert f"127.0.0.1:{site.servers['db1'].port}" not in (site.shell.directory / "cluster/haproxy.cfg").read_text()
     replicas = json.loads(site.type("kingbus replicas list --all -o json"))
     assert site.servers["db1"].port not in [replica["report_port"] for replica in replicas]
