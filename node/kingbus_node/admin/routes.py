@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import functools
+import json
+
 from aiohttp import web
 
 from kingbus_node.admin import bodies
+from kingbus_node.admin.auth import Access
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.openapi import BINLOG, LINES, Route, document, flat_object
 from kingbus_node.admin.query_handlers import QueryHandlers
@@ -37,8 +41,12 @@ _FORGET = {"forget": "true: forget a disconnected replica that will not return, 
 def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHandler, secured: bool) -> list[Route]:
     """Return all routes. `secured` says whether ``/v1`` needs the bearer token on this node."""
 
+    @functools.cache  # anyone may ask for it
+    def openapi_text() -> str:
+        return json.dumps(document(routes, secured=secured))
+
     async def openapi(_request: web.Request) -> web.Response:
-        return web.json_response(document(routes, secured=secured))
+        return web.json_response(text=openapi_text())
 
     new_leader = flat_object(leader=("string", "The name of the new leader."))
     live = flat_object(live=("boolean", "Always true."))
@@ -52,29 +60,32 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         "gtid": "find this GTID",
     }
     routes = [
-        Route("GET", "/", "Show the status page", queries.page, media="text/html"),
-        Route("GET", "/livez", "Check that the process is alive", queries.livez, live),
-        Route("GET", "/readyz", "Check that this node can serve replicas", queries.readyz, ready),
-        Route("GET", "/route", "Tell a load balancer where writes and reads go", queries.route, query=_SERVERS),
-        Route("GET", "/metrics", "Get metrics in Prometheus text format", queries.metrics, media="text/plain"),
-        Route("GET", "/openapi.json", "Get the OpenAPI document", openapi, {"type": "object"}),
+        Route("GET", "/", "Show the status page", queries.page, media="text/html", access=Access.PUBLIC),
+        Route("GET", "/livez", "Check that the process is alive", queries.livez, live, access=Access.PUBLIC),
+        Route("GET", "/readyz", "Check that this node can serve replicas", queries.readyz, ready, access=Access.PUBLIC),
+        Route("GET", "/route", "Tell a load balancer where writes and reads go", queries.route, query=_SERVERS,
+              access=Access.PUBLIC),
+        Route("GET", "/metrics", "Get metrics in Prometheus text format", queries.metrics, media="text/plain",
+              access=Access.PUBLIC),
+        Route("GET", "/openapi.json", "Get the OpenAPI document", openapi, {"type": "object"}, access=Access.PUBLIC),
         Route("GET", "/v1/status", "Get health, members, source, GTID sets, replicas and storage", queries.status,
-              Status, query=_ALL, by="all"),
+              Status, query=_ALL, by="all", access=Access.READ),
         Route("GET", "/v1/history", "Get the last hour of throughput and lag", queries.history, list[HistorySample],
-              query=_LOCAL, by="all"),
+              query=_LOCAL, by="all", access=Access.READ),
         Route("GET", "/v1/archive", "Get the archive's recoverable time range and errors", queries.archive,
-              ArchiveStatus, query=_LOCAL, by="leader"),
+              ArchiveStatus, query=_LOCAL, by="leader", access=Access.READ),
         Route("POST", "/v1/init", "Bootstrap a new cluster on this node", commands.init, BootstrapResult,
               bodies.BootstrapRequest, query=progress),
         Route("POST", "/v1/config/reload", "Put this node's changed configuration and users into effect now",
               commands.reload, ConfigStatus),
-        Route("GET", "/v1/members", "List the members", queries.members, list[Member], query=_LOCAL, by="all"),
+        Route("GET", "/v1/members", "List the members", queries.members, list[Member], query=_LOCAL, by="all",
+              access=Access.READ),
         Route("POST", "/v1/members", "Add a member", commands.add_member, list[Member], bodies.NewMember, by="leader"),
         Route("DELETE", "/v1/members/{name}", "Remove a member", commands.remove_member, by="leader"),
         Route("POST", "/v1/leader/transfer", "Transfer leadership", commands.transfer, new_leader, bodies.Transfer,
               by="leader"),
         Route("GET", "/v1/source", "Get the source's settings and replication status", commands.source, SourceDetails,
-              by="leader"),
+              by="leader", access=Access.READ),
         Route("PUT", "/v1/source", "Change the source's settings", commands.set_source, SourceDetails,
               bodies.SourceChanges, by="leader"),
         Route("POST", "/v1/source/stop", "Stop replication from the source", commands.stop_source, by="leader"),
@@ -82,9 +93,9 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("POST", "/v1/source/switch", "Replicate from another server, after checking its GTID sets",
               commands.switch_source, SourceDetails, bodies.Switch, by="leader"),
         Route("GET", "/v1/source/primary", "Get the server that takes writes, and the candidates for promotion",
-              commands.primary, Primary, by="leader"),
+              commands.primary, Primary, by="leader", access=Access.READ),
         Route("GET", "/v1/source/primary/{server}", "Check that HOST:PORT is the server to write to: 200 or 503",
-              queries.is_primary, primary),
+              queries.is_primary, primary, access=Access.PUBLIC),
         Route("POST", "/v1/source/promote", "Promote a candidate: switchover or failover", commands.promote,
               PromotionResult, bodies.Promotion, by="leader"),
         Route("POST", "/v1/source/drain", "Switch over from a server if possible, and fence it until it restarts",
@@ -99,13 +110,16 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               queries.errant_file, media=BINLOG),
         Route("POST", "/v1/source/errant/{id}/dismiss", "End the alert about saved errant transactions",
               commands.dismiss_errant, by="leader"),
-        Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, by="all"),
+        Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, by="all",
+              access=Access.READ),
         Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, by="all",
               former_query={"away": "forget"}),
         Route("DELETE", "/v1/replicas/{id}/filtered", "Forget that a replica was filtered, once its data is replaced",
               commands.forget_filtered, by="leader"),
-        Route("GET", "/v1/serving", "Get the addresses and ids that a new replica needs", commands.serving, Serving),
-        Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog], query=_FILES),
+        Route("GET", "/v1/serving", "Get the addresses and ids that a new replica needs", commands.serving, Serving,
+              is_quiet=True),
+        Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog], query=_FILES,
+              access=Access.READ),
         Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, BinlogPosition,
               query=search),
         Route("POST", "/v1/binlogs/purge", "Purge old binlog files", commands.purge, PurgeResult, bodies.PurgeRequest,

@@ -1,7 +1,6 @@
 """The admin HTTP server. It runs aiohttp in its own thread and event loop, so it never blocks the rest of the node.
 
-- ``/``, ``/livez``, ``/readyz``, ``/metrics`` and ``/openapi.json`` need no token and reveal nothing private.
-- Almost everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
+- The status page's document, the probes and the metrics need no token. For the other routes, see ``auth``.
 - Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all
   nodes (``peers``).
 - ``routes`` lists the operations. Errors are RFC 9457 problem details: see ``error_middleware``.
@@ -10,6 +9,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import ssl
 import threading
@@ -18,7 +18,7 @@ from typing import Final
 from aiohttp import web
 
 from kingbus_node.admin import routes
-from kingbus_node.admin.auth import check_access, needs_token
+from kingbus_node.admin.auth import Access, AccessControl
 from kingbus_node.admin.backend import NodeBackend
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.commands import AdminCommands
@@ -29,6 +29,7 @@ from kingbus_node.admin.openapi import BINLOG, Route
 from kingbus_node.admin.peers import Peers
 from kingbus_node.admin.problems import Handler, error_middleware, mute_bad_request_logs
 from kingbus_node.admin.query_handlers import QueryHandlers
+from kingbus_node.admin.request_audit import RefusalLog, run_audited
 from kingbus_node.admin.verify import VerifyHandler
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.raft.errors import ConsensusError
@@ -36,7 +37,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.util import pem
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.reloading import ReloadingFile
-from kingbus_node.util.tokens import TokenError, TokenFile
+from kingbus_node.util.tokens import TokenError
 
 logger = logging.getLogger(__name__)
 
@@ -59,8 +60,9 @@ class AdminServer:
         self._name = name
         self._node = node
         self._metrics = metrics
-        self._token = None if settings.token_file is None else TokenFile(settings.token_file)
-        self._advertised = (settings.advertise or "").partition("://")[2]
+        self.access = AccessControl(settings)
+        self._routes: dict[web.AbstractRoute, Route] = {}
+        self._refusals = RefusalLog()
         self._limiter = ConnectionLimiter()
         self._peers: Peers
         self._history = History()
@@ -84,8 +86,8 @@ class AdminServer:
     def start(self) -> None:
         """Start listening, and return once the server is ready. Raises ``AdminError``."""
         try:
-            if self._token is not None:
-                self._token.read()
+            if self.access.admin_token is not None:
+                self.access.admin_token.read()
         except TokenError as error:
             raise AdminError(str(error)) from error
         self._thread.start()
@@ -114,7 +116,13 @@ class AdminServer:
 
     async def _serve(self) -> None:
         mute_bad_request_logs()
-        runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=2.0, max_headers=_MAX_HEADERS)
+        runner = web.AppRunner(
+            self._application(),
+            access_log=None,
+            shutdown_timeout=2.0,
+            max_headers=_MAX_HEADERS,
+            auto_decompress=False,  # aiohttp would expand even the body of a refused request, without a limit
+        )
         files = self._settings.tls
         tls = None if files.cert is None else ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         peer_tls = None if files.ca is None else pem.client_context(files.ca)  # None: the system's CAs
@@ -138,6 +146,7 @@ class AdminServer:
             await self._limiter.close()
             await runner.cleanup()
             await self._peers.close()
+            self._refusals.end_window()
             self._commands.close()
             self._queries.close()
 
@@ -168,35 +177,43 @@ class AdminServer:
             response.headers[STALE_HEADER] = " ".join(reason.split()).encode("ascii", "replace").decode()
 
     @web.middleware
-    async def _refuse_if_blocked(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Send clients to another node. This precedes `_authorize`, whose threads may all be waiting for the disk."""
-        if needs_token(request.path):
-            self._node.check_responsive()
-        return await handler(request)
-
-    @web.middleware
     async def _authorize(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if self._token is not None and needs_token(request.path):
-            refused = await asyncio.to_thread(check_access, request, self._token)  # reads the token's file
-        else:
-            refused = check_access(request, None, self._advertised)  # inline, so that /livez never waits for a thread
-        return await handler(request) if refused is None else refused
+        route = self._routes.get(request.match_info.route)
+        needed = _needed_access(request, route)
+        granted = Access.PUBLIC
+        if needed is not Access.PUBLIC:  # /livez never waits for a thread
+            self._node.check_responsive()  # first, because all threads may be waiting for the disk
+            granted = await self.access.granted(request)
+        refused = self.access.refusal(request, needed, granted)
+        if refused is not None:
+            if needed is Access.ADMIN or "Authorization" in request.headers:  # the status page first tries without
+                self._refusals.add(request, route, refused.status)
+            return refused
+        if route is not None and route.is_audited:
+            return await run_audited(request, route, handler)
+        return await handler(request)
 
     def _application(self) -> web.Application:
         application = web.Application(
-            middlewares=[self._limiter.track_request, error_middleware, self._refuse_if_blocked, self._authorize],
+            middlewares=[self._limiter.track_request, error_middleware, self._authorize],
             client_max_size=64 * 1024,
         )
         application.on_response_prepare.append(self._mark_stale)
         for route in self.routes():
-            for path in route.paths:
-                application.router.add_route(route.method, path, route.handler)
-                if route.method == "GET" and route.media != BINLOG:
-                    application.router.add_route("HEAD", path, route.handler)
+            has_head = route.method == "GET" and route.media != BINLOG
+            methods = ("GET", "HEAD") if has_head else (route.method,)
+            for path, method in itertools.product(route.paths, methods):
+                self._routes[application.router.add_route(method, path, route.handler)] = route
         return application
 
     def routes(self) -> list[Route]:
-        return routes.table(self._queries, self._commands, self._verifier, secured=self._token is not None)
+        return routes.table(self._queries, self._commands, self._verifier, secured=self.access.admin_token is not None)
+
+
+def _needed_access(request: web.Request, route: Route | None) -> Access:
+    if route is not None:
+        return route.access
+    return Access.READ if request.path.startswith("/v1/") else Access.PUBLIC  # the response is 404 or 405
 
 
 async def _poll(certificates: ReloadingFile[None]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -304,6 +305,7 @@ class AdminSettings(_Section):
     listen: Annotated[Address, with_default_port(ADMIN_PORT)] = Address("127.0.0.1", ADMIN_PORT)
     advertise: Annotated[str | None, Field(pattern=r"^https?://[^\s/@]+$", max_length=300)] = None
     token_file: FilePath | None = None
+    read_token_file: FilePath | None = None
     tls: AdminTls = AdminTls()
 
 
@@ -411,6 +413,11 @@ def _conflicts(config: Config) -> Iterator[str]:
             f"admin.listen is {admin.listen}, which other hosts can reach, but admin.token_file is not set: expected a "
             "token file, or a loopback address such as 127.0.0.1:8080"
         )
+    if admin.read_token_file is not None and admin.token_file in (None, admin.read_token_file):
+        yield (
+            "admin.read_token_file would restrict nobody: expected admin.token_file to name another file, with the "
+            "token for commands"
+        )
 
 
 def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
@@ -430,7 +437,7 @@ def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
     yield (
         f"{' and '.join(exposed)}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
         "node and become the leader. Create certificates once, for the hosts of all nodes:\n"
-        f"  kingbus certs {host} OTHER-HOST OTHER-HOST\n"
+        f"  kingbus certs {shlex.quote(host)} OTHER-HOST OTHER-HOST\n"
         "Then copy each host's directory to that host, as `peer` beside this file, and add to `raft`:\n"
         "  tls: {ca: peer/ca.crt, cert: peer/tls.crt, key: peer/tls.key}\n"
         "On a trusted network, you can set `insecure: true` instead"
