@@ -39,6 +39,8 @@ _NO_KEY: Final = ("NoSuchKey", "BlobNotFound")
 _EMPTY: Final = "InvalidRange"
 _COLD: Final = ("InvalidObjectState", "BlobArchived", "BlobBeingRehydrated")  # Google's classes are all readable
 _THAW: Final = {"az": "az storage blob set-tier"}
+_answered_urls: Final[set[str]] = set()
+"""The archives for which this process has had credentials. A long job opens several clients, each with its token."""
 
 
 class ColdObjectError(BucketError):
@@ -94,6 +96,7 @@ class Bucket:
             return False
         except (BaseError, OSError) as error:  # the client raises FileNotFoundError for every 404
             raise self._error("write to", error) from error
+        _answered_urls.add(self.url)
         return True
 
     def read(self, name: str, end: int) -> bytes:
@@ -102,7 +105,7 @@ class Bucket:
             if self._directory is not None:
                 with (self._directory / name).open("rb") as file:
                     return file.read(end)
-            return bytes(obstore.get_range(self._store, name, start=0, end=end))
+            data = bytes(obstore.get_range(self._store, name, start=0, end=end))
         except FileNotFoundError as error:
             if self._directory is None and error_code(error) not in _NO_KEY:  # no such bucket, or a proxy's 404
                 raise self._error("read from", error) from error
@@ -113,6 +116,8 @@ class Bucket:
             if error_code(error) in _COLD:
                 raise ColdObjectError(self.url, name) from error
             raise self._error("read from", error) from error
+        _answered_urls.add(self.url)
+        return data
 
     def list_indexes(self, directory: str, after: int) -> list[int]:
         """Return the first indexes of up to `PAGE` objects that start after `after`, ascending. Raises BucketError."""
@@ -127,6 +132,7 @@ class Bucket:
             found = [*islice(dropwhile(lambda first: self._scheme == "az" and first <= after, numbers), PAGE)]
         except (BaseError, FileNotFoundError) as error:
             raise self._error("list", error) from error
+        _answered_urls.add(self.url)
         if found != sorted({item for item in found if item > after}):
             # With versioning, SeaweedFS 4.09 repeats the offset. Do not tolerate that: it also lists no objects that
             # follow many deleted ones.
@@ -185,9 +191,11 @@ class Bucket:
         try:
             pages = obstore.list(self._store, f"{directory}/", offset=after or None, chunk_size=PAGE)
             found = islice((item for page in pages for item in page if item["path"] > after), PAGE)
-            return [(item["path"], item["last_modified"].timestamp()) for item in found]
+            listed = [(item["path"], item["last_modified"].timestamp()) for item in found]
         except (BaseError, OSError) as error:
             raise self._error("list", error) from error
+        _answered_urls.add(self.url)
+        return listed
 
     def directories(self) -> Sequence[str]:
         """Return the top-level directories that can hold binlogs. Raises BucketError."""
@@ -195,6 +203,7 @@ class Bucket:
             found = obstore.list_with_delimiter(self._store)["common_prefixes"]
         except (BaseError, OSError) as error:
             raise self._error("list", error) from error
+        _answered_urls.add(self.url)
         return sorted(str(item).strip("/") for item in found if str(item).strip("/") not in _NOT_ARCHIVES)
 
     def probe(self) -> None:
@@ -241,8 +250,11 @@ class Bucket:
             raise self._error("delete from", error) from error
 
     def _error(self, action: str, error: Exception) -> BucketError:
-        kind = OutageError if self._directory is None and is_outage(error) else BucketError
-        return kind(f"cannot {action} {self.url}: {describe(error, self._endpoint, self._scheme)}")
+        had_credentials = self.url in _answered_urls
+        may_pass = self._directory is None and is_outage(error, had_credentials=had_credentials)
+        kind = OutageError if may_pass else BucketError
+        cause = describe(error, self._endpoint, self._scheme, had_credentials=had_credentials)
+        return kind(f"cannot {action} {self.url}: {cause}")
 
 
 def _files(directory: Path, prefix: str) -> Iterator[tuple[str, float]]:

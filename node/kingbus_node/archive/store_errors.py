@@ -57,10 +57,10 @@ _SETUP_FAULTS: Final = (
     ("HTTP request to an HTTPS server", "{endpoint} expects TLS. Use https:// in archive.endpoint"),
     ("InvalidContentType", "{endpoint} does not speak TLS. Check the scheme and port of archive.endpoint"),
     ("redirect without LOCATION", "the bucket is in another region. " + _REGION),
-    ("/latest/api/token", "no credentials were found. Set archive.credentials_file"),
-    ("/computeMetadata/", "no credentials were found. Set archive.credentials_file"),
-    ("/metadata/identity/", "no credentials were found. Set archive.credentials_file"),
 )
+_TOKEN_REQUEST: Final = re.compile("/latest/api/token|/computeMetadata/|/metadata/identity/")
+"""The paths at which AWS, Google and Azure give a machine its token. A client without credentials asks there too."""
+_TOKEN_AGAIN: Final = (*_TRY_AGAIN, "404", "410")  # Azure's service sends these two while it is being updated
 _NETWORK_FAULTS: Final = (
     ("dns error", "the host name of {endpoint} does not resolve. Check archive.endpoint and DNS"),
     ("TimedOut", "{endpoint} did not answer in time. Check the store and the network"),
@@ -76,11 +76,18 @@ class OutageError(BucketError):
     """A request failed in a way that may pass: the store is unreachable, overloaded or failing."""
 
 
-def is_outage(error: BaseException) -> bool:
-    """Return whether the same request may succeed later, without a change to the settings or the bucket."""
+def is_outage(error: BaseException, *, had_credentials: bool = False) -> bool:
+    """Return whether the same request may succeed later, without a change to the settings or the bucket.
+
+    `had_credentials` says that an earlier request has succeeded. Nothing else tells a token service that is failing
+    from a machine that has none.
+    """
     text = str(error)
     if _OWN_ERROR.search(text) or _CERTIFICATE.search(text) or any(marker in text for marker, _ in _SETUP_FAULTS):
         return False
+    if _TOKEN_REQUEST.search(text):
+        status = _STATUS.search(text)
+        return had_credentials and (status is None or status[1].startswith(_TOKEN_AGAIN))
     if found := _NOT_DELETED.search(text):
         return found["code"].startswith(_DELETE_AGAIN)
     if found := _STATUS.search(text):
@@ -94,11 +101,17 @@ def error_code(error: BaseException) -> str:
     return found["code"] if found else ""
 
 
-def describe(error: BaseException, endpoint: str, scheme: str) -> str:
+def describe(error: BaseException, endpoint: str, scheme: str, *, had_credentials: bool = False) -> str:
     """Return the cause of a failed request to `endpoint` in one line. `scheme` is that of ``archive.url``."""
     text = str(error)
     if found := _OWN_ERROR.search(text):  # the credentials file is read for each request
         return found[1]
+    if _TOKEN_REQUEST.search(text):
+        if not had_credentials:
+            return "no credentials were found. Set archive.credentials_file"
+        status = _STATUS.search(text)
+        answer = "did not answer" if status is None else f"answered HTTP {_one_line(status[1])}"
+        return f"the token of this machine's identity could not be refreshed: the metadata service {answer}"
     if found := _NOT_DELETED.search(text):
         response = _one_line(f"{found['key']}: {found['code']}: {found['message']}").rstrip(".")
         advice = f". Check whether the object is locked, and the credentials: they need {_PERMISSIONS[scheme]}"
